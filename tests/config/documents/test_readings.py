@@ -214,6 +214,12 @@ R, S = route("r"), route("s")
 ALLOW = Q.replace("DENY", "ALLOW")
 GATEWAY = resource("Gateway", "g", "{servers: [{port: {number: 80, name: h, protocol: HTTP}, hosts: [g.test]}]}")
 SUBSETS = resource("DestinationRule", "d", "{host: web.default.svc.cluster.local, subsets: [{name: v1}]}")
+SELECTING = resource(
+    "ServiceEntry", "e", "{hosts: [e.test], resolution: STATIC, workloadSelector: {labels: {app: shop}}}"
+)
+DEPLOYMENT = "---\napiVersion: apps/v1\nkind: Deployment\nmetadata: {name: d}\n"
+LIMIT = "---\napiVersion: meshd.dev/v1\nkind: Quota\nmetadata: {name: l}\nspec: {amount: 5, per: day}\n"
+V1, TO_V1 = instance("a", 1, "  labels: {app: a, version: v1}\n"), route("s", to="web, subset: v1")
 # The file x is deleted, and the file y is edited: x, y before, y after, and whether the edit waits.
 DEPENDENCY_CASES = {
     "routes of other hosts": (R, S, route("s", to="api"), False),
@@ -223,6 +229,11 @@ DEPENDENCY_CASES = {
     "a new DENY policy": (P, "", Q, False),
     "an added DENY rule": (R, Q, policy("q", "312"), False),
     "a removed ALLOW rule": (R, ALLOW, policy("q", "2").replace("DENY", "ALLOW"), False),
+    "a route beside a Deployment": (DEPLOYMENT + R, "", S, False),
+    "a quota": (R, LIMIT, LIMIT.replace("5", "6"), False),
+    "a subset with the version of an instance": (V1, TO_V1, TO_V1.replace("1s", "2s"), False),
+    "a selector for that version": (V1, SELECTING, SELECTING.replace("app: shop", "version: v1"), True),
+    "other workloads of a ServiceEntry beside a protection": (P, SELECTING, SELECTING.replace("shop", "admin"), True),
     "a renamed route": (R, "", route("s", "r.test"), True),
     "a host below a wildcard": (route("r", "*.test"), "", S, True),
     "a short host below a wildcard": (resource("DestinationRule", "d", "{host: '*.local'}"), "", S, True),
@@ -280,6 +291,30 @@ def test_an_edit_waits_for_a_removal_at_the_other_end_of_a_route(removed, before
     files.at(0, x=None, y=after)
     files.at(REST)
     assert files.text_of("y") == before
+
+
+@pytest.mark.parametrize("rest", [Q + P, P], ids=["a second definition", "a move"])
+@pytest.mark.parametrize("old", [Q, ALLOW], ids=["DENY", "ALLOW"])
+def test_a_policy_in_another_file_is_compared_with_the_one_that_it_replaces(old, rest):
+    files = Files(r=R, x=old + P)
+    files.at(0, r=None, x=rest.replace(Q, old), y=policy("q", "2"))
+    files.at(REST)
+    assert "store/y.yaml" not in files.state.published.tree.files
+
+
+def test_an_unchanged_policy_moves_without_waiting():
+    files = Files(r=R, x=ALLOW + P)
+    files.at(0, r=None, x=P, y=ALLOW)
+    assert (files.at(REST), files.text_of("y")) == ("pqr", ALLOW)
+
+
+def test_an_edit_waits_for_a_removed_route_to_its_alias():
+    alias = "---\napiVersion: v1\nkind: Service\nmetadata: {name: %s}\nspec: {type: ExternalName, externalName: %s}\n"
+    aliases = alias % ("shop", "www.default.svc.cluster.local") + alias % ("www", "web.default.svc.cluster.local")
+    files = Files(a=aliases, x=route("r", to="shop"), y=selecting("store"))
+    files.at(0, x=None, y=selecting("admin"))
+    files.at(REST)
+    assert files.text_of("y") == selecting("store")
 
 
 def test_an_edit_waits_for_an_edit_that_waits():
