@@ -90,6 +90,7 @@ def _keys_of(field: str, member: Any) -> set[Hashable]:
     keys = _host_keys(field, member_hosts) | {("name", each) for each in _names_of(field, member)}
     if field == SERVICES:
         keys.update(("port", port.number) for port in member.ports if port.protocol.may_be_http)
+        keys.update(("other use", port.number) for port in member.ports if not _is_plain_http(member, port.number))
     for side in (ROUTES, GATEWAY_ROUTES) if field == ROUTES else ():
         if hosts := _hosts_of(side, member):
             keys |= _host_keys(side, hosts) | {("destination", (side, each)) for each in destination_hosts(member)}
@@ -216,10 +217,16 @@ class MeshChange:
         self.changed = {field: set(old) ^ set(new) for field, (old, new) in self._replaced.items()}
         self.moved = {host for host, _ in changed_keys(before["backends"], mesh.backends)}
 
-    @property
-    def only_adds_services(self) -> bool:
-        """Whether all earlier services still exist unchanged."""
-        return self.changed[SERVICES].isdisjoint(self._replaced[SERVICES][0])
+    def vacated_ports(self) -> set[int] | None:
+        """The ports of the earlier services that are changed or removed.
+
+        Returns None unless they have only plain HTTP services. Otherwise another service may now get the listener.
+        """
+        earlier = self.changed[SERVICES].intersection(self._replaced[SERVICES][0])
+        uses = [(service, port.number) for service in earlier for port in service.ports]
+        if all(_is_plain_http(service, number) and not self.links.get("other use", number) for service, number in uses):
+            return {number for _, number in uses}
+        return None
 
     def service_hosts(self, depends_on_endpoints: Callable[[Service], bool]) -> set[str] | None:
         """The hosts whose service or DestinationRules have changed, or whose endpoints count and have moved."""
@@ -276,6 +283,8 @@ class MeshChange:
         links, fields = self.links, (SERVICES, ROUTES)
         selected = [(field, each) for field in fields for each in links.select(field, hosts)]
         names = {name for field, each in selected for name in _names_of(field, each)} | set(map(_shortest_name, hosts))
+        # A removed service may have hidden a domain of another one.
+        names.update(name for service in self.changed[SERVICES] for name in _names_of(SERVICES, service))
         if not all("." in each or ":" in each for each in names):
             return False
         # In its own namespace, a service also has the first part of its name.

@@ -15,7 +15,6 @@ apply to connections that were captured on their way to a service.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from itertools import islice
 from operator import attrgetter
 from typing import Final, NamedTuple
 
@@ -551,21 +550,19 @@ def _depends_on_endpoints(service: Service) -> bool:
 
 
 def _splice_capture(captured: _Capture, change: MeshChange, view: ProxyView) -> _Capture | None:
-    """The listeners and tables after a change of rules, or with new services.
+    """The listeners and tables after a change of rules or services.
 
     Only the listener of a service may change. Another one may hide the chains of services outside the excerpt.
     """
     listeners, tables = captured
     changed = change.service_hosts(_depends_on_endpoints)
-    routed = change.routed_hosts(changed) if changed is not None and change.only_adds_services else None
+    routed = None if changed is None else change.routed_hosts(changed)
     if not routed:
         return None if routed is None else captured
-    # All hosts of VirtualServices are on port 80 as soon as one service has this port. So the excerpt needs one.
-    legacy = find_by_name(tables, str(LEGACY_PORT), _NAME)
-    example = [*islice((each.service for each in (legacy.virtual_hosts if legacy else ()) if each.service), 1)]
-    if not example and change.links.get("port", LEGACY_PORT):
+    examples = _example_hosts(tables, change)
+    if examples is None:
         return None
-    excerpts = change.excerpts({*routed, *change.destinations(routed), *example}, routed)
+    excerpts = change.excerpts({*routed, *change.destinations(routed), *examples}, routed)
     if not all(map(is_complete, excerpts)):
         return None
     (old_listeners, old_tables), (new_listeners, new_tables) = (_capture_of(view.with_mesh(each)) for each in excerpts)
@@ -579,6 +576,25 @@ def _splice_capture(captured: _Capture, change: MeshChange, view: ProxyView) -> 
     all_listeners = splice(listeners, old_listeners, new_listeners, _NAME)
     all_tables = _splice_tables(tables, old_tables, new_tables)
     return None if all_listeners is None or all_tables is None else _Capture(all_listeners, all_tables)
+
+
+def _example_hosts(tables: tuple[RouteTable, ...], change: MeshChange) -> set[str] | None:
+    """An unchanged service for each port that must be in use in both excerpts; None if a port has none."""
+    ports = change.vacated_ports()
+    if ports is None:
+        return None
+    # All hosts of VirtualServices are on port 80 as soon as one service has this port.
+    if change.links.get("port", LEGACY_PORT):
+        ports.add(LEGACY_PORT)
+    excluded = {"", *(service.host for service in change.changed[SERVICES])}
+    examples = set()
+    for number in ports:
+        table = find_by_name(tables, str(number), _NAME)
+        services = (host.service for host in (table.virtual_hosts if table else ()))
+        if (example := next((host for host in services if host not in excluded), None)) is None:
+            return None
+        examples.add(example)
+    return examples
 
 
 def _splice_tables(

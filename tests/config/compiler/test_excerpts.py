@@ -88,6 +88,9 @@ def test_the_work_for_a_change_does_not_grow_with_the_mesh(monkeypatch):
         for text in ("---".join(service_text(number, []) for number in range(10, 10 + services)), *edits):
             present |= documents_by_key(text)
             yield calls(partial(compile_halves, builder.build(present.values()), EDIT_SCOPES[0], flow))
+        for key in documents_by_key(edits[0]):
+            del present[key]
+        yield calls(partial(compile_halves, builder.build(present.values()), EDIT_SCOPES[0], flow))
 
     for small, large in list(zip(counts(10), counts(100), strict=True))[1:]:
         assert large < 1.3 * small
@@ -115,3 +118,17 @@ def test_other_kinds_of_routes_need_few_calls_for_each_service(name, monkeypatch
     (small, *small_edits), (large, *large_edits) = counts(30), counts(90)
     for few, many in zip(small_edits, large_edits, strict=True):
         assert many - few < (large - small) / 25
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [*range(2), *more_seeds()])
+@pytest.mark.sample(1)
+def test_removed_services_give_the_result_of_a_new_compilation(seed):
+    random, present, builder, flow = Random(seed), {}, MeshBuilder(), MeshDataflow()
+    for _ in range(60):
+        present |= documents_by_key(random_resource(random, (0.02, 0.08)[seed % 2]))
+    services = [key for key in present if key.kind in ("Service", "ServiceEntry")]
+    for key in random.sample(services, len(services)):
+        found = compiled_halves(builder.build(present.values()), EDIT_SCOPES[0], flow)
+        assert found == compiled_halves(Mesh.of(present.values()), EDIT_SCOPES[0], MeshDataflow())
+        del present[key]

@@ -7,7 +7,7 @@ endpoint affects only the services that have it.
 from __future__ import annotations
 
 from bisect import insort
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from operator import attrgetter, itemgetter
 from typing import Any, Final
 
@@ -164,10 +164,11 @@ class ServiceDiscovery:
         """The settings and the result of the last update."""
 
     def copy(self) -> ServiceDiscovery:
-        """An independent copy. It has the same services until a change concerns them, and then discovers all again."""
+        """An independent copy. It discovers the services of a namespace again when a change first concerns it."""
         other = ServiceDiscovery()
         other._kinds = {kind: documents.copy() for kind, documents in self._kinds.items()}
-        other._last = self._last
+        other._last, other._has_networks = self._last, self._has_networks
+        other._steps = None if self._steps is None else self._steps.copy(other._kinds)
         return other
 
     def update(self, config: MeshConfig, home: str, changed: Mapping[Key, Document | None]) -> ServiceRegistry:
@@ -242,9 +243,35 @@ class _Steps:
         self._discovered: dict[ServiceKey, _HostServices] = {}
         self._before: dict[ServiceKey, _HostServices] = {}
         self._registry = ServiceRegistry(settings.networks, settings.groups)
+        self._followed: set[str] | None = None
+        """In a copy, the namespaces whose documents the dataflow has; None for all."""
 
-    def update(self, keys: Iterable[Key]) -> ServiceRegistry:
+    def copy(self, kinds: Mapping[str, Mapping[Key, Document]]) -> _Steps:
+        """The same results with an empty dataflow, which would take as long to copy as to fill."""
+        other = _Steps(self.settings, kinds)
+        other._discovered, other._registry, other._followed = self._discovered.copy(), self._registry, set()
+        other._nodes.stale.update(dict.fromkeys(kinds["Node"]))
+        return other
+
+    def _follow_namespaces(self, keys: Collection[Key], followed: set[str]) -> None:
+        """Fill the dataflow of a copy for these keys. A service depends only on its namespace and on the nodes."""
+        namespaces = {key.namespace for key in keys} - followed
+        if any(key.kind == "Node" for key in keys):
+            namespaces |= {key.namespace for key in self._kinds["Pod"]} - followed
+        if not namespaces:
+            return
+        followed |= namespaces
+        present = (key for kind, documents in self._kinds.items() if kind != "Node" for key in documents)
+        self._documents.stale.update({key: None for key in present if key.namespace in namespaces})
+        # No document leads to a service that has just been removed.
+        for host, namespace in self._discovered:
+            if namespace in namespaces:
+                self._declared.invalidate((host, namespace))
+
+    def update(self, keys: Collection[Key]) -> ServiceRegistry:
         """The services after a change of the documents with these keys."""
+        if self._followed is not None:
+            self._follow_namespaces(keys, self._followed)
         for key in keys:
             (self._nodes if key.kind == "Node" else self._documents).stale[key] = None
         self._dataflow.run()
