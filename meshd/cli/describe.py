@@ -109,19 +109,24 @@ def describe_from_files(name: str, namespace: str, paths: Sequence[Path]) -> Des
     # A request to a control plane does not need these modules. Without them it takes a third of the time.
     from meshd.analysis.describe.subject import describe
     from meshd.analysis.explain.config import MeshConfiguration
-    from meshd.analysis.repository.runner import analyse
+    from meshd.analysis.repository.runner import Surroundings, report_of, run_analysis
     from meshd.analysis.repository.selection import Request
     from meshd.cli.analyze.registrations import fetch_registrations
-    from meshd.cli.explain.local import load_mesh_configuration
+    from meshd.cli.explain.local import configuration_of
+    from meshd.config.documents.offline import merge_entries, offline_loader
+    from meshd.config.kinds.fields import DEFAULT_NAMESPACE
     from meshd.control.sources.sidecars.workloads import drop_redeclared_services, join_groups
 
     registrations = fetch_registrations(paths)
     registered = registrations.documents
-    config, _ = load_mesh_configuration(paths, None, None)
+    request = Request(paths=tuple(paths))
+    analysis = run_analysis(request, Surroundings(datetime.now(UTC), registered, registrations.proxies))
+    content = analysis.content
+    loaded = merge_entries(offline_loader(DEFAULT_NAMESPACE), content.entries, content.findings, None, None)
+    config = configuration_of(loaded)
     if registered:
         config = MeshConfiguration.of(join_groups(drop_redeclared_services((*config.documents, *registered))))
-    report = analyse(Request(paths=tuple(paths)), datetime.now(UTC), registered, registrations.proxies)
     try:
-        return describe(config, name, namespace, report.findings)
+        return describe(config, name, namespace, report_of(analysis, request).findings)
     except ConfigError as error:
         raise MeshdError(error.message) from error

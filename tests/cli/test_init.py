@@ -6,11 +6,11 @@ import re
 
 import pytest
 
-from meshd.analysis.repository.runner import analyse
 from meshd.analysis.repository.selection import Request
 from meshd.config.documents.starter import starter_files
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.errors import StartError
+from tests.support.builders.analysis import analyse
 from tests.support.system.commands import invoke
 
 

@@ -18,8 +18,9 @@ from pathlib import Path
 import pytest
 import yaml
 
-from meshd.analysis.repository.runner import Request, analyse
+from meshd.analysis.repository.selection import Request
 from meshd.config.kinds.problems import Level
+from tests.support.builders.analysis import analyse
 from tests.support.system.pages import USER_PAGES, YamlBlock, yaml_blocks
 from tests.support.system.paths import ROOT
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from meshd.analysis.repository.runner import Request, analyse
+from meshd.analysis.repository.selection import Request
 from meshd.config.kinds.problems import Level
 from tests.journeys.example_mesh import (
     GATEWAY,
@@ -21,6 +21,7 @@ from tests.journeys.example_mesh import (
     rules,
     save,
 )
+from tests.support.builders.analysis import analyse
 from tests.support.system.pages import example, needs_curl, play, read_page, steps
 from tests.support.system.paths import EXAMPLES
 

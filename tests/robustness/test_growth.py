@@ -19,6 +19,8 @@ from meshd.analysis.protections.changes import change_findings, next_coverage, n
 from meshd.analysis.traffic.comparison import compare
 from meshd.analysis.traffic.proposals.checks import config_pair
 from meshd.analysis.traffic.proposals.registry import propose
+from meshd.cli.describe import describe_from_files
+from meshd.config.documents.offline import load
 from meshd.config.model.mesh import MeshBuilder
 from meshd.protocol.messages.calls import CallKind, RecordedCalls
 from tests.support.builders.documents import documents
@@ -126,3 +128,16 @@ def test_a_new_site_checks_no_policies_of_other_namespaces(tmp_path: Path) -> No
     checks = ("analyzers/meshd/authz_values.py", "protections/gaps.py", "protections/rules.py")
     assert any(file.endswith(checks) for file, _ in many)
     assert not [(file, line) for file, line in many - few if file.endswith(checks)]
+
+
+def test_a_description_from_files_reads_them_once(tmp_path: Path) -> None:
+    inputs, file = Inputs(SHAPES["usual"], 1, 1), tmp_path / "mesh.yaml"
+    file.write_text("---\n".join(inputs.resources(0)))
+
+    def parser_lines(work: Callable[[], object]) -> int:
+        with counting_lines() as lines:
+            work()
+        return sum(count for (name, _), count in lines.items() if name.endswith("yaml/loader.py"))
+
+    once = parser_lines(partial(load, [file]))
+    assert 0 < parser_lines(partial(describe_from_files, inputs.host(0), "default", [file])) < 1.5 * once

@@ -105,16 +105,6 @@ class Analysis:
     unreadable: frozenset[Key]
 
 
-def analyse(
-    request: Request,
-    now: datetime | None = None,
-    registered: tuple[Document, ...] = (),
-    proxies: tuple[ProxyAttributes, ...] = (),
-) -> Report:
-    """Read, validate and analyze. The other arguments are those of ``Surroundings``."""
-    return report_of(run_analysis(request, Surroundings(now, registered, proxies)), request)
-
-
 def run_analysis(
     request: Request, surroundings: Surroundings, cache: RenderCache | None = None, extent: Extent | None = None
 ) -> Analysis:

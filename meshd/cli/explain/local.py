@@ -11,7 +11,7 @@ from meshd.analysis.explain.config import MeshConfiguration
 from meshd.analysis.explain.hops import Explanation
 from meshd.analysis.repository.lists import with_lists
 from meshd.config.documents.input import STDIN, standard_input
-from meshd.config.documents.offline import load
+from meshd.config.documents.offline import LoadedConfig, load
 from meshd.config.kinds.problems import FIELD_NOT_SUPPORTED, FIELD_WITHOUT_EFFECT, KIND_NOT_SUPPORTED
 from meshd.config.model.findings import Finding
 from meshd.config.model.proxy import ProxyAttributes
@@ -34,9 +34,14 @@ def load_mesh_configuration(
     """
     stdin = standard_input() if any(str(path) == STDIN for path in paths) else None
     loaded = load(paths, mesh_config, mesh_networks, stdin)
+    return configuration_of(loaded), loaded.findings
+
+
+def configuration_of(loaded: LoadedConfig) -> MeshConfiguration:
+    """The same for files that are already read."""
     if not loaded.documents and loaded.errors:
         raise StartError("; ".join(str(finding) for finding in loaded.errors[:5]), exit_code=UNUSABLE)
-    return MeshConfiguration.of(with_lists(loaded.documents)), loaded.findings
+    return MeshConfiguration.of(with_lists(loaded.documents))
 
 
 def relevant_findings(

@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 
-from meshd.analysis.repository.runner import analyse
 from meshd.analysis.repository.selection import Request
 from meshd.cli.publish.plan import Plan, Planner
 from meshd.config.documents.publish import CertificateFiles, Destination, parse_site, resources_text
@@ -18,6 +17,7 @@ from meshd.config.yaml.loader import Loader
 from meshd.errors import MeshdError
 from meshd.protocol.messages.operator import ObjectRow
 from meshd.testing import Mesh
+from tests.support.builders.analysis import analyse
 from tests.support.builders.sites import ISTIO, Store
 
 LOGIN = {"authorization": f"Basic {base64.b64encode(b'admin:secret').decode()}"}

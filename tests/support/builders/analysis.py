@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+from datetime import datetime
+
 from meshd.analysis.analyzers.groups import document_order
 from meshd.analysis.analyzers.registry import analyze
 from meshd.analysis.analyzers.suppression import without_suppressed_findings
 from meshd.analysis.explain.config import MeshConfiguration
 from meshd.analysis.explain.hops import Explanation, explain
 from meshd.analysis.explain.request import ExplainRequest
+from meshd.analysis.repository.runner import Surroundings, report_of, run_analysis
+from meshd.analysis.repository.selection import Report, Request
 from meshd.config.model.proxy import ProxyAttributes
 from tests.support.builders.documents import documents
 from tests.support.builders.resources import (
@@ -107,3 +111,8 @@ DEFAULT_ADDRESS = "1.3.3.7"
 """Where a call of which nothing is said connects to."""
 PROXY_ADDRESS = "1.1.1.1"
 """Where a proxy of which nothing is said lives."""
+
+
+def analyse(request: Request, now: datetime | None = None, proxies: tuple[ProxyAttributes, ...] = ()) -> Report:
+    """The report of `meshd analyze` for files."""
+    return report_of(run_analysis(request, Surroundings(now, proxies=proxies)), request)
