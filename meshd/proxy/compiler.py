@@ -69,6 +69,7 @@ if TYPE_CHECKING:
     from meshd.policy.error_pages import EarlyErrorPages
     from meshd.policy.local_replies import ReplyRewriter
     from meshd.protocol.snapshot.filters import FilterSpec
+    from meshd.proxy.http.intercepts import Intercepts
     from meshd.telemetry.recorder.observer import Recorder
 
 
@@ -122,7 +123,21 @@ def compile_config(
         services=services,
         recorded=recorded,
         isolation=isolation,
+        intercepts=_compile_intercepts(snapshot),
     )
+
+
+def _has_intercepts(snapshot: Snapshot) -> bool:
+    return snapshot.process is not None and bool(snapshot.process.intercepts)
+
+
+def _compile_intercepts(snapshot: Snapshot) -> Intercepts | None:
+    if snapshot.process is None or not snapshot.process.intercepts:
+        return None
+    # Few proxies ever know an intercept.
+    from meshd.proxy.http.intercepts import Intercepts
+
+    return Intercepts(snapshot.process.intercepts)
 
 
 def filter_context(deps: EngineDependencies, claim: FilterStateClaim) -> FilterContext:
@@ -207,6 +222,7 @@ def compile_snapshot_observers(
         record,
         deps.backlog,
         None if services is None else OnDemandPeers(services.cluster),
+        has_intercepts=_has_intercepts(snapshot),
     )
     observers = (*OBSERVERS, *_route_observers(router, services), *_mixer_observers(snapshot), *deps.observers)
     return compile_observers(observers, context)

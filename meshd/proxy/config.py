@@ -52,6 +52,7 @@ if TYPE_CHECKING:
     from meshd.policy.error_pages import EarlyErrorPages
     from meshd.policy.local_replies import ReplyRewriter
     from meshd.protocol.snapshot.catalog import Catalog
+    from meshd.proxy.http.intercepts import Intercepts
 
 
 _MAX_CACHED_DESTINATIONS = 1024
@@ -166,6 +167,7 @@ class CompiledSnapshot:
     recorded: RecordedVersion
     isolation: Isolation
     """The errors of the routes that could not be compiled (``isolation.py``)."""
+    intercepts: Intercepts | None = None
     upstreams: Mapping[str, Upstream] = attrs.Factory(dict)
     """The upstreams by cluster name. Empty in a configuration that is only prepared: see ``with_upstreams``."""
     load_upstream: Callable[[str], Upstream | None] = lambda _name: None

@@ -137,6 +137,10 @@ class RemovedHeaders:
     headers: Headers
 
 
+class Marked:
+    """The state of a request with the mark of an intercept. Its result says nothing about the real services."""
+
+
 def is_probe(exchange: Exchange) -> bool:
     """Whether meshd itself has sent a request. Loops over all requests test for ``PROBE_HEADER`` first, to save the call.
 

@@ -22,7 +22,7 @@ from meshd.net.owners import Contained, Owner, report_bug
 from meshd.protocol.snapshot.cluster import Cluster
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import Telemetry
-from meshd.request.exchange import Exchange
+from meshd.request.exchange import Exchange, Marked
 from meshd.request.filter_state import FilterStateClaim, FilterStateStore
 from meshd.telemetry.metrics.labels import OnDemandPeers
 from meshd.telemetry.metrics.prometheus import Registry
@@ -160,6 +160,7 @@ class ObserverContext:
     """Stores exchanges until they are processed in batches. None: they are processed immediately."""
     packed: OnDemandPeers | None = None
     """Finds the other clusters, if the snapshot has packs."""
+    has_intercepts: bool = False
 
 
 @attrs.frozen
@@ -172,6 +173,8 @@ class Observer:
     """Creates the observer for a snapshot. None when the snapshot does not need it. May raise ``ConfigError``."""
     connections: bool = True
     """Whether it also processes TCP connections."""
+    judges: bool = False
+    """Whether Rollouts, incidents or alerts depend on it. Its reader then gets no requests of intercepts."""
 
 
 # The observers of a snapshot.
@@ -198,6 +201,8 @@ def compile_observers(observers: Iterable[Observer], context: ObserverContext) -
         ConfigError: an observer cannot be created with the settings of the snapshot.
     """
     created = [(each, observe) for each in observers if (observe := each.make(context)) is not None]
+    if context.has_intercepts:
+        created = [(each, _without_marked(observe) if each.judges else observe) for each, observe in created]
     names = {observe: each.name for each, observe in created}
 
     def failed(observe: Observe | Reader, error: Exception) -> None:
@@ -208,6 +213,16 @@ def compile_observers(observers: Iterable[Observer], context: ObserverContext) -
         _combine([observe for each, observe in created if each.connections], context.backlog, failed),
         {} if context.backlog is None else context.backlog.running,
     )
+
+
+def _without_marked(reader: Observe | Reader) -> Reader:
+    assert isinstance(reader, Reader)
+    return Reader(lambda exchanges, now: reader.read(unmarked(exchanges), now))
+
+
+def unmarked(exchanges: Iterable[Exchange]) -> Iterator[Exchange]:
+    """The exchanges that have no mark of an intercept."""
+    return (exchange for exchange in exchanges if exchange.get_state(Marked) is None)
 
 
 def _combine(

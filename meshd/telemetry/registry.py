@@ -47,7 +47,7 @@ def log_exchanges(context: ObserverContext) -> Observe | Reader | None:
 
 
 OBSERVERS: tuple[Observer, ...] = (
-    Observer("istio-metrics", count_requests, connections=False),
+    Observer("istio-metrics", count_requests, connections=False, judges=True),
     Observer("access-log", log_exchanges),
     Observer("traces", make_trace_observer, connections=False),
     Observer("recorder", lambda context: context.record),

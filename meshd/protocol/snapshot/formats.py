@@ -69,6 +69,8 @@ FEATURES: Final[tuple[Feature, ...]] = (
     Feature("the removal of a password from other paths", 14, "CredentialRemoval", protects=False),
     Feature("redirects to HTTPS before a login page", 14, "HttpsRedirect", protects=False),
     Feature("closed sites at localhost", 14, "LocalSites", protects=False),
+    # `meshd intercept` itself reports the sidecars of its service that lack this.
+    Feature("", 14, "ProcessSettings.intercepts", protects=False),
     # A control plane that ignored it would send callers to the private address of the sidecar.
     Feature("tunnels", 14, "Registration.tunnel", protects=True),
     Feature(

@@ -202,6 +202,21 @@ class SecretRef:
 
 
 @attrs.frozen
+class Intercept:
+    """A running ``meshd intercept``, see ``proxy/http/intercepts.py``."""
+
+    namespace: str
+    operator: str
+    digest: str
+    """The hash of its mark."""
+    diverted: tuple[str, ...] = ()
+    """In the sidecars of its service: the inbound clusters whose marked requests go to ``cluster`` instead."""
+    cluster: str = ""
+    callers: tuple[str, ...] = ()
+    """In the developer's sidecar: the identities of the service, without the trust domain."""
+
+
+@attrs.frozen
 class ProcessSettings:
     """Settings for the whole proxy. A flag replaces those of ProxyConfig. None means that the mesh has no value."""
 
@@ -216,6 +231,8 @@ class ProcessSettings:
     """Why the readiness probe of its pod must fail, although the proxy works. No flag replaces this."""
     envoy_differences: tuple[Difference, ...] = ()
     """What the compiler has left out or refused, because the proxy runs Envoy."""
+    intercepts: tuple[Intercept, ...] = ()
+    """Those of its namespace. A gateway gets all."""
 
 
 @attrs.frozen

@@ -14,6 +14,8 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+import attrs
+
 from meshd.errors import MeshdError, ResponseFlag, strip_traceback, upstream_protocol_error
 from meshd.net.http.abc import Body, ClientStream
 from meshd.net.http.headers import WEBSOCKET, RequestHead, ResponseHead, is_websocket_accept, read_grpc_status
@@ -36,6 +38,7 @@ from meshd.proxy.http.replies import (
     reason_flags,
 )
 from meshd.proxy.http.request import ProxyExchange
+from meshd.proxy.http.retries import IDEMPOTENT, RetryPlan
 from meshd.proxy.http.router import RouteEntry, RoutePlan, Target
 from meshd.proxy.http.steps import Decision, Facts, Step, counts_for_host
 from meshd.proxy.http.upload import fits_replay_buffer, start_upload
@@ -50,8 +53,13 @@ from meshd.proxy.upstream.endpoint import (
     no_response_reason,
 )
 from meshd.proxy.upstream.instances import InstanceDestination
-from meshd.request.exchange import REASON_HEADER, Exchange, Response
+from meshd.request.exchange import REASON_HEADER, Exchange, Marked, Reply, Response
 from meshd.telemetry import peers
+
+if TYPE_CHECKING:
+    from meshd.proxy.http.intercepts import Intercepts
+
+_INTERCEPTED_BY: Final = b"x-meshd-intercept"
 
 AttemptsFactory = Callable[[ProxyExchange, Upstream, RoutePlan], UpstreamAttempts]
 
@@ -71,6 +79,9 @@ def forward(
     if exchange.overrides and entry.forward is not None:
         plan = apply_header_overrides(plan, entry.forward, exchange.request.headers)
     config = exchange.config
+    intercepts = config.intercepts
+    if intercepts is not None and (reply := intercepts.admit(exchange)) is not None:
+        return _respond(exchange, reply)
     target = entry.only or target or _pick_target(exchange, entry)
     exchange.cluster = target.cluster
     requests = count_requests(exchange) if exchange.grpc else None
@@ -80,6 +91,8 @@ def forward(
         target.edit_request(exchange, exchange.request)
     upstream = config.upstreams.get(target.cluster) or config.upstream(target.cluster)
     called = exchange.connection.local
+    if intercepts is not None and upstream is not None:
+        plan, create_attempts = _plan_marked(exchange, intercepts, upstream, plan, create_attempts)
     if upstream is None:
         response = _respond_missing_cluster(exchange, target, plan)
     elif isinstance(called, InstanceDestination) and called.instance.is_meant(authority, upstream.cluster):
@@ -123,11 +136,92 @@ async def _call_instance(attempts: _InstanceAttempts) -> Response:
     return response
 
 
+def _plan_marked(
+    exchange: ProxyExchange,
+    intercepts: Intercepts,
+    upstream: Upstream,
+    plan: RoutePlan,
+    create_attempts: AttemptsFactory | None,
+) -> tuple[RoutePlan, AttemptsFactory | None]:
+    """The same plan and attempts, unless the request has the mark of an intercept (``intercepts.py``)."""
+    headers = exchange.request.headers
+    if not intercepts.is_marked(headers, upstream.cluster):
+        return plan, create_attempts
+    exchange.set_state(Marked())
+    retry = plan.retry
+    if retry is not None and retry.policy.per_try_timeout:
+        retry = RetryPlan.of(attrs.evolve(retry.policy, per_try_timeout=0.0))
+    intercept = intercepts.diversion(headers, upstream.cluster.name)
+    tunnel = None if intercept is None else exchange.config.upstream(intercept.cluster)
+    if intercept is not None and tunnel is not None:
+        create_attempts = partial(_DivertedAttempts, intercepts=intercepts, tunnel=tunnel, operator=intercept.operator)
+    return attrs.evolve(plan, timeout=0.0, retry=retry), create_attempts
+
+
+class _DivertedAttempts(UpstreamAttempts):
+    """The first attempt goes to a developer's machine. If that does not respond, the application gets the others."""
+
+    def __init__(
+        self,
+        exchange: ProxyExchange,
+        application: Upstream,
+        plan: RoutePlan,
+        *,
+        intercepts: Intercepts,
+        tunnel: Upstream,
+        operator: str,
+    ) -> None:
+        super().__init__(exchange, tunnel, plan)
+        self.is_simple = False
+        self._intercepts = intercepts
+        self._operator = operator.encode()
+        self._application: Upstream | None = application
+        """None once the request has returned to it."""
+        exchange.keep_head()
+        intercepts.divert(exchange.request.headers)
+        cluster = application.cluster
+        if cluster.http2 or (cluster.client_protocol and exchange.request.version == "HTTP/2"):
+            self.require_http2()
+
+    def can_wait(self) -> bool:
+        return self._application is None and super().can_wait()
+
+    def decide(self, outcome: ResponseHead | Exception) -> tuple[Facts, Decision]:
+        facts, decision = super().decide(outcome)
+        if self._application is None or decision.step is Step.REPEAT:
+            return facts, decision
+        is_harmless = facts.is_unexecuted or facts.method in IDEMPOTENT
+        if isinstance(outcome, ResponseHead):
+            self.decision = Decision(Step.RESPOND)
+        elif is_harmless and facts.can_resend and self.exchange.failure is None:
+            self.decision = Decision(Step.SWITCH)
+        else:
+            self.decision = Decision(Step.FAIL)
+        return facts, self.decision
+
+    async def prepare_next(self, facts: Facts, decision: Decision) -> None:
+        await super().prepare_next(facts, decision)
+        if self._application is not None and decision.step is Step.SWITCH:
+            self.upstream = self._application.current()
+            self._application = None
+            self.avoid = []
+            self._intercepts.restore(self.exchange.request.headers)
+
+    def accept(self, head: ResponseHead) -> None:
+        super().accept(head)
+        if self._application is not None:
+            head.headers.set(_INTERCEPTED_BY, self._operator)
+
+
 def _pick_target(exchange: ProxyExchange, entry: RouteEntry) -> Target:
     """One of several destinations. All steps of a login need the same one."""
     runtime = exchange.runtime
     target = target_with_login(runtime.logins, exchange, entry) if runtime.logins.by_connection else None
     return target or entry.pick(runtime.rng)
+
+
+async def _respond(exchange: ProxyExchange, reply: Reply) -> Response:
+    return local_response(exchange, reply)
 
 
 async def _respond_missing_cluster(exchange: ProxyExchange, target: Target, plan: RoutePlan) -> Response:
@@ -342,6 +436,8 @@ def _record_response(attempts: UpstreamAttempts, response: ResponseHead) -> None
     exchange = attempts.exchange
     host = attempts.host
     assert host is not None
+    if exchange.config.intercepts is not None and exchange.get_state(Marked) is not None:
+        return
     if not exchange.grpc:
         host.outcomes.answered(response.status)
         return

@@ -22,6 +22,10 @@ async def check_application(exchange: ProxyExchange, kind: bytes) -> Response | 
     config = exchange.config
     connection = exchange.connection
     upstream = config.upstreams.get(entry.only.cluster) if entry is not None and entry.only is not None else None
+    intercepts = config.intercepts
+    if intercepts is not None and upstream is not None:
+        # An intercept also works while the real application is down.
+        upstream = None if intercepts.diversion(exchange.request.headers, upstream.cluster.name) else upstream
     try:
         host = None if upstream is None else upstream.only
         if isinstance(upstream, PassthroughUpstream) and upstream.cluster.captured_port:
