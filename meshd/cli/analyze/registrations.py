@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 import attrs
 
 from meshd.cli.clients.meshes import find_local_control_plane
+from meshd.control.sources.sidecars.tunnels import TunnelIndex
 from meshd.control.sources.sidecars.workloads import Workload, documents
 from meshd.errors import MeshdError
 from meshd.protocol.messages.proxy import RegistrationsResponse, read
@@ -56,7 +57,7 @@ def fetch_registrations(paths: Iterable[Path]) -> Registrations:
                 for each in response.workloads
             )
             proxies = tuple(scope_of(workload, "cluster.local") for workload in workloads)
-            return Registrations(documents(workloads), proxies)
+            return Registrations(documents(map(TunnelIndex(workloads).with_route, workloads)), proxies)
     except MeshdError as error:
         logger.debug("the control plane does not return the registered services", extra={"error": str(error)})
     return Registrations()

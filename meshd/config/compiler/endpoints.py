@@ -19,6 +19,7 @@ from meshd.config.compiler.networks import (
     with_unknown_versions,
 )
 from meshd.config.compiler.policies.authn import mode_at
+from meshd.config.compiler.tunnels import TunnelAccess, through_own_tunnel, with_tunnelled_instances
 from meshd.config.compiler.usage import Usage
 from meshd.config.kinds.security import MutualTLSMode, PeerAuthentication
 from meshd.config.model.discovery.clusters import backends_in_cluster, view_of_cluster
@@ -102,6 +103,7 @@ class Caller:
     knows_unready: bool = False
     passthrough: tuple[str, ...] = ()
     """The clusters whose client chooses the address. They need all endpoints in spite of a Rollout."""
+    tunnel: TunnelAccess | None = None
 
 
 def compile_endpoints(
@@ -133,7 +135,10 @@ def compile_endpoints(
             if not _is_unresolved(service, backend) and (not caller.node or backend.node == caller.node)
         ]
         # Endpoints outside of the mesh are reachable from all networks.
-        network_access = caller.network_access if service.source is Source.WORKLOADS and not service.external else None
+        is_in_mesh = service.source is Source.WORKLOADS and not service.external
+        network_access = caller.network_access if is_in_mesh else None
+        if any(each.tunnel for each in listed):
+            endpoints = with_tunnelled_instances(endpoints, caller.tunnel)
         if network_access is not None:
             endpoints = distinguish_instances(endpoints, network_access)
         by_label = grouped((pair, each) for each in endpoints for pair in each[0].labels.items()) if subsets else {}
@@ -156,6 +161,8 @@ def compile_endpoints(
                 chosen = reachable_endpoints(chosen, access, headless=service.headless)
                 chosen = with_unknown_versions(chosen, endpoints, split, access.networks)
                 unready = reachable_endpoints(unready, access)
+            if caller.tunnel is not None and is_in_mesh:
+                chosen, unready = (through_own_tunnel(each, caller.tunnel) for each in (chosen, unready))
             ordered = _order_endpoints(chosen, localities.get(name), access, [] if subset or part else endpoints)
             groups.append(EndpointGroup(name, (*ordered, *(each for _, each in unready if each.unready))))
             usage.add(name, groups[-1], len(ordered))

@@ -124,9 +124,19 @@ def compile_auto_passthrough_clusters(view: ProxyView, placed: Iterable[GatewayS
     not be reachable in this way.
     """
     hosts = [host for each in placed if auto_passthrough(each) for _, host in each.hosts]
+    return _passthrough_clusters(view, _matching_services(view, hosts))
+
+
+def compile_tunnel_clusters(view: ProxyView) -> ExtraClusters:
+    """The same for the calls that come through tunnels. A caller may see services that the gateway does not see."""
+    services = (view.mesh.named_service(host, view.scope.namespace) for host in view.mesh.by_host)
+    return _passthrough_clusters(view, (each for each in services if each is not None and not each.external))
+
+
+def _passthrough_clusters(view: ProxyView, services: Iterable[Service]) -> ExtraClusters:
     clusters: list[Cluster] = []
     groups: list[EndpointGroup] = []
-    for service in _matching_services(view, hosts):
+    for service in services:
         # The two parts of a subset in a release have its server name.
         named = [each for each in view.clusters(service) if f"|{each.subset}|" in each.name]
         renamed = {cluster.name: _passthrough_name(cluster, service) for cluster in named}

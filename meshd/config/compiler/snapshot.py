@@ -22,6 +22,7 @@ from meshd.config.compiler.ambient import (
 from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.endpoint_updates import StaticOutbound, complete_outbound
 from meshd.config.compiler.excerpts import separate_excerpt
+from meshd.config.compiler.gateway import compile_tunnel_clusters
 from meshd.config.compiler.gateway_updates import compiled_gateway
 from meshd.config.compiler.inbound import InboundPolicies, SnapshotPart, compile_inbound, compile_served_ports
 from meshd.config.compiler.localhost import with_local_sites
@@ -45,6 +46,7 @@ from meshd.config.compiler.telemetry.logs import access_log, compile_access_logs
 from meshd.config.compiler.telemetry.metrics import Attributes, compile_measures
 from meshd.config.compiler.telemetry.tracing import add_tracing_to_snapshot, tracing_by_side
 from meshd.config.compiler.tls import secret_names_of_listeners, secret_refs
+from meshd.config.compiler.tunnels import compile_tunnels
 from meshd.config.compiler.usage import Usage
 from meshd.config.compiler.view import ProxyView, SharedView
 from meshd.config.model.discovery.localities import CLUSTER
@@ -172,9 +174,15 @@ def compile_halves(mesh: Mesh, scope: ProxyAttributes, flow: MeshDataflow) -> tu
     """
     flow.advance_to(mesh)
     try:
-        return _compile_halves(scope, flow)
+        return flow.call(_with_tunnels, flow.mesh, scope, flow) if scope.tunnel else _compile_halves(scope, flow)
     finally:
         flow.usage = Usage()
+
+
+def _with_tunnels(mesh: Mesh, scope: ProxyAttributes, flow: MeshDataflow) -> tuple[SnapshotHalf, SnapshotHalf | None]:
+    """This is separate from ``_compile_own_part``, so that a new tunnel does not compile the other parts again."""
+    half, shared = _compile_halves(scope, flow)
+    return half.evolve(tunnels=compile_tunnels(mesh, scope)), shared
 
 
 def _compile_halves(scope: ProxyAttributes, flow: MeshDataflow) -> tuple[SnapshotHalf, SnapshotHalf | None]:
@@ -217,7 +225,15 @@ def _with_ordered_certificates(mesh: Mesh, scope: ProxyAttributes, flow: MeshDat
 def _gateway_destinations(mesh: Mesh, scope: ProxyAttributes, flow: MeshDataflow) -> SnapshotHalf:
     static_outbound = flow.call(_compile_own_part, flow.mesh, scope, flow).static_outbound
     assert static_outbound is not None
-    return complete_outbound(mesh, static_outbound, flow)
+    half = complete_outbound(mesh, static_outbound, flow)
+    if not scope.tunnel or mesh.tunnels is None:
+        return half
+    # They are not in the gateway's own part, so that a moved endpoint does not compile its routes again.
+    relayed = compile_tunnel_clusters(ProxyView(mesh, scope, flow, static_outbound.shared_view))
+    return half.evolve(
+        clusters=by_name((*half.snapshot.clusters, *relayed.clusters)),
+        endpoints=by_cluster((*half.snapshot.endpoints, *relayed.endpoints)),
+    )
 
 
 def _compile_shared(

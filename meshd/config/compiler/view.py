@@ -58,6 +58,7 @@ from meshd.config.compiler.routes.http import BoundVirtualService, Destinations,
 from meshd.config.compiler.routes.matches import MatchContext
 from meshd.config.compiler.routes.missing import KnownService, known_service
 from meshd.config.compiler.tls import plaintext_reason
+from meshd.config.compiler.tunnels import TunnelAccess, tunnel_access
 from meshd.config.compiler.visibility import (
     VisibleServices,
     imported_mesh,
@@ -124,6 +125,7 @@ class SharedView:
     """Its locality, if localities count."""
     zones: Zones | None = None
     network_access: NetworkAccess | None = None
+    tunnel: TunnelAccess | None = None
 
 
 def selecting_fields(mesh: Mesh, flow: MeshDataflow) -> SelectingFields:
@@ -335,7 +337,8 @@ class ProxyView:
             used = attrs.evolve(used, address=True)
         zones = self._zones if self._uses_locality and self.flow.call(_mentions_zones, self.mesh, self.flow) else None
         viewer = reduced_viewer(self.viewer, used) if self._uses_locality else None
-        return SharedView(without_unused_properties(self.scope, used), viewer, zones, self._network_access)
+        scope = without_unused_properties(self.scope, used)
+        return SharedView(scope, viewer, zones, self._network_access, self._tunnel_access)
 
     def aliases_of(self, service: Service) -> tuple[str, ...]:
         """The aliases of a service."""
@@ -612,11 +615,20 @@ class ProxyView:
         # The proxy's labels already contain its network.
         return NetworkAccess(networks.network_of(dict(scope.labels), ""), networks) if networks else None
 
+    @cached_property
+    def _tunnel_access(self) -> TunnelAccess | None:
+        if self.shared is not None:
+            return self.shared.tunnel
+        if self.is_gateway or not self.scope.tunnel:
+            return None
+        # As a query, it keeps the permits of other sidecars from its readers.
+        return self.flow.call(tunnel_access, self.mesh, self.scope)
+
     def endpoints(self, service: Service, *, is_entry: bool = False) -> tuple[EndpointGroup, ...]:
         """The endpoints of all clusters of a service; ``is_entry``: for clients from another network."""
         network_access = self._network_access
-        if network_access is not None and is_entry:
-            network_access = attrs.evolve(network_access, is_entry=True)
+        if is_entry and (network_access is not None or self.scope.tunnel):
+            network_access = attrs.evolve(network_access or NetworkAccess("", self.mesh.networks), is_entry=True)
         subsets = tuple(
             (subset.name, tuple(sorted(subset.labels.items())))
             for subset in rules_of(self.destination_rules(service)).subsets
@@ -625,6 +637,8 @@ class ProxyView:
         node = self.viewer.labels.get(NODE, "") if service.same_node else ""
         knows_unready = knows_unready_endpoints(self.scope)
         caller = Caller(self.scope.trust_domain, self.localities(service), network_access, node, knows_unready)
+        if self._tunnel_access is not None:
+            caller = attrs.evolve(caller, tunnel=self._tunnel_access)
         if service.split is not None or network_access is not None:
             caller = attrs.evolve(caller, passthrough=passthrough_clusters(service, self.destination_rules(service)))
         labels = (pair for _, group in backends for backend in group for pair in backend.labels.items())

@@ -41,6 +41,7 @@ from meshd.config.model.discovery.endpoints import ServiceDiscovery, index_by_ho
 from meshd.config.model.discovery.membership import ProxyServiceIndex
 from meshd.config.model.discovery.networks import Networks
 from meshd.config.model.discovery.services import Service
+from meshd.config.model.discovery.tunnels import MeshTunnels, mesh_tunnels
 from meshd.config.model.discovery.workloads import Backend, Backends
 from meshd.config.model.gateway_api.conversion import translate
 from meshd.config.model.gateway_api.infrastructure import account, is_deployed
@@ -193,6 +194,8 @@ class Mesh:
     """None if the control plane orders no certificates."""
     config: MeshConfig = MeshConfig()
     networks: Networks = Networks()
+    tunnels: MeshTunnels | None = None
+    """None while no sidecar has a tunnel."""
     home: str = ""
     """The name of the control plane's cluster; "" if it is in none."""
     clusters: frozenset[str] = frozenset()
@@ -264,6 +267,7 @@ class Mesh:
                 (each.namespace, account(each)) for each in gateway_api.get("Gateway", ()) if is_deployed(each)
             ),
             nginx=nginx.additions,
+            tunnels=mesh_tunnels(kinds.get("ConfigMap", ())),
             secrets=ca_config_maps(kinds.get("ConfigMap", ()))
             | inline_users(extensions)
             | {(each.namespace, each.name): each.resource for each in kinds.get("Secret", ())},

@@ -71,6 +71,8 @@ class ProxyAttributes:
     """Ports of Gateways, each with the other port at which this gateway listens for it. The compiler ignores them."""
     has_upstream: bool = False
     """Whether it has ``--upstream``, and so forwards the connections to its own port to the application."""
+    tunnel: bool = False
+    """Whether it is a sidecar with a tunnel, or a gateway that takes tunnels."""
 
     @property
     def identity(self) -> str:

@@ -14,7 +14,7 @@ from meshd.control.instances.sidecars import Proxy, read_sidecar
 from meshd.control.sources.sidecars.workloads import Workload
 from meshd.protocol.messages.builds import BUILD_CREATED
 from meshd.protocol.messages.docker import ContainerCondition, ContainerCrash, ContainerStatus
-from meshd.protocol.messages.problems import PAUSED
+from meshd.protocol.messages.problems import PAUSED, ApplicationFault
 from meshd.text import format_count, mask_unprintable
 
 LOG_HINT: Final = "`docker logs NAME` on that machine shows a container's output"
@@ -52,7 +52,8 @@ def read_container(
     """Return the instance of a container, a proxy, or both."""
     if proxy is not None:
         instance = read_sidecar(instance_id, proxy, mesh)
-        hint = instance.hint if instance.state is State.SILENT else LOG_HINT
+        lacks_tunnel = proxy.workload.registration.fault is ApplicationFault.NO_TUNNEL
+        hint = instance.hint if instance.state is State.SILENT or lacks_tunnel else LOG_HINT
         instance = attrs.evolve(instance, title=f"the container {instance.machine}", hint=hint)
     else:
         assert container is not None

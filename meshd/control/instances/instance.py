@@ -129,6 +129,8 @@ class Instance:
 
     host: str = ""
     port: int = 0
+    has_tunnel: bool = False
+    """Whether callers reach it through a tunnel. Its ``host`` then means nothing to people."""
     machine: str = ""
     """The name of its machine, pod or container."""
     version: str = ""
@@ -193,7 +195,7 @@ class Instance:
     @property
     def address(self) -> str:
         """Its host with the port of its sidecar; "" if it has none, as a gateway."""
-        return address_text(self.host, self.port)
+        return "tunnel" if self.has_tunnel else address_text(self.host, self.port)
 
     @property
     def text(self) -> str:
@@ -249,7 +251,7 @@ def short_names(instances: Sequence[Instance]) -> dict[InstanceId, str]:
     names = {}
     for instance in instances:
         address = instance.address if hosts[instance.host] > 1 else instance.host
-        names[instance.id] = address or instance.id.name
+        names[instance.id] = address if address and not instance.has_tunnel else instance.id.name
     return names
 
 

@@ -223,7 +223,7 @@ class Inventory:
     def _proxies(self, now: float) -> Iterator[Proxy]:
         """Yield the registered proxies, then the silent ones, then those that have left, the latest first."""
         nodes, trio_time = self._nodes, trio.current_time()
-        left = dict(self._reporters)
+        left, tunnels = dict(self._reporters), nodes.tunnels()
 
         def history_of(key: NodeKey) -> StartHistory:
             reporter = left.pop(key, None)
@@ -232,7 +232,8 @@ class Inventory:
         for node in nodes.local_and_remote:
             is_connected = node.key in nodes.remote_connected or not absence_reason(node, trio_time, nodes.limits.ttl)
             is_starting = trio_time < node.start_deadline
-            yield Proxy(node.key, node.workload, node.scope, history_of(node.key), is_starting, not is_connected)
+            workload = tunnels.with_route(node.workload)
+            yield Proxy(node.key, workload, node.scope, history_of(node.key), is_starting, not is_connected)
         for silent in nodes.silent:
             key = NodeKey(silent.spiffe_id, silent.node.name)
             if key not in nodes.remote:

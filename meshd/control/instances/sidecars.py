@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import attrs
 
@@ -16,10 +16,16 @@ from meshd.control.instances.instance import Instance, InstanceId, State, addres
 from meshd.control.instances.starts import StartHistory
 from meshd.control.registry.silent import SilentProxy
 from meshd.control.registry.status import NodeKey
+from meshd.control.sources.sidecars.tunnels import NO_GATEWAY
 from meshd.control.sources.sidecars.workloads import Workload
 from meshd.protocol.messages.builds import BUILD, creation_time
 from meshd.protocol.messages.problems import HARMLESS_FAULTS, ApplicationFault
 from meshd.protocol.messages.proxy import Registration
+
+CLOSED_HINT: Final = "check that its machine can connect to the gateway's port for tunnels; its log has the last error"
+NO_GATEWAY_HINT: Final = (
+    "start `meshd gateway --tunnels 15009` in the namespace istio-system, or set MESHD_TUNNEL_ADDRESS in Compose"
+)
 
 
 class Proxy(NamedTuple):
@@ -60,9 +66,10 @@ def read_sidecar(instance_id: InstanceId, proxy: Proxy, mesh: Mesh | None) -> In
     workload, labels = proxy.workload, dict(proxy.scope.labels)
     peer = peer_of(labels, workload=proxy.scope.name, namespace=workload.namespace, principal="")
     host, port = workload.place
+    name = "" if workload.registration.tunnel else address_text(host, port)
     instance = Instance(
         id=instance_id,
-        title=f"instance {address_text(host, port) or workload.node}",
+        title=f"instance {name or workload.node}",
         namespace=workload.namespace,
         services=_services_of(workload, labels, mesh),
         workload=f"{peer.namespace}/{peer.workload}",
@@ -72,6 +79,7 @@ def read_sidecar(instance_id: InstanceId, proxy: Proxy, mesh: Mesh | None) -> In
         started=proxy.history.started,
         host=host,
         port=port,
+        has_tunnel=workload.registration.tunnel,
         # The proxy of a pod has this word instead of a service in its name.
         machine=workload.hostname.removeprefix("sidecar."),
         version=peer.version,
@@ -106,6 +114,11 @@ def _with_state(instance: Instance, proxy: Proxy) -> Instance:
             since=silent.listed_since,
             is_unhealthy=True,
         )
+    if registration.fault is ApplicationFault.NO_TUNNEL:
+        has_gateway = registration.problem != NO_GATEWAY
+        state = State.STARTING if proxy.is_starting and has_gateway else State.FAILED
+        hint = CLOSED_HINT if has_gateway else NO_GATEWAY_HINT
+        return attrs.evolve(instance, state=state, reason=registration.problem, hint=hint, is_unhealthy=True)
     if registration.failure or not registration.healthy:
         reason = registration.failure or "the service does not respond"
         if registration.fault is ApplicationFault.NOT_PROBED:

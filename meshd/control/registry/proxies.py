@@ -15,6 +15,7 @@ import logging
 import math
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from itertools import chain
 from pathlib import Path
 
 import attrs
@@ -32,15 +33,18 @@ from meshd.control.registry.silent import SilentNodes
 from meshd.control.registry.status import Node, NodeKey, absence_reason, has_failed, scope_of, status_row
 from meshd.control.sources.sidecars.claims import Claim
 from meshd.control.sources.sidecars.sites import PublishedSites
+from meshd.control.sources.sidecars.tunnels import TunnelIndex, tunnel_documents
 from meshd.control.sources.sidecars.workloads import ORIGIN, RegisteredEntries, Workload
 from meshd.control.state.files import load_or_set_aside
 from meshd.control.subscribers import Subscribers
 from meshd.disk import files
 from meshd.errors import MeshdError
 from meshd.net.backoff import Backoff
+from meshd.net.shares import is_share_used
 from meshd.protocol.messages.health import RESTART_PERIOD, Line
 from meshd.protocol.messages.proxy import START_PERIOD, AbsentNode, NodeStatus, PollStatus, Registration
 from meshd.protocol.snapshot.formats import FORMAT
+from meshd.protocol.snapshot.tunnels import MAX_TUNNELS
 from meshd.units import MIB, SECONDS
 
 log = logging.getLogger(__name__)
@@ -164,10 +168,15 @@ class Nodes:
 
     @property
     def workloads(self) -> tuple[Workload, ...]:
-        """The registered workloads, without the labels that their pods have lost."""
-        return tuple(
+        """The registered workloads with their tunnels, and without the labels that their pods have lost."""
+        own = (
             node.workload if node.pod is None else node.pod.without_lost(node.workload) for node in self._nodes.values()
         )
+        return tuple(map(self.tunnels().with_route, own))
+
+    def tunnels(self) -> TunnelIndex:
+        """The tunnels that are open now, also at the gateways of other control planes."""
+        return TunnelIndex(node.workload for node in chain(self._nodes.values(), self._only_remote()))
 
     @property
     def endpoints(self) -> tuple[Workload, ...]:
@@ -175,9 +184,12 @@ class Nodes:
         silent = self.silent.endpoints
         others = (node.workload for node in self._only_remote() if node.key not in silent)
         remote = (
-            workload for workload in others if workload.affects_endpoints or workload.registration.kind == "gateway"
+            each
+            for each in others
+            if each.affects_endpoints or each.registration.kind == "gateway" or each.registration.tunnel
         )
-        return (*self.workloads, *remote, *map(self._with_home, silent.values()))
+        absent = (*remote, *map(self._with_home, silent.values()))
+        return (*self.workloads, *map(self.tunnels().with_route, absent))
 
     @property
     def local_and_remote(self) -> tuple[Node, ...]:
@@ -365,6 +377,11 @@ class Nodes:
         now = trio.current_time()
         workload = self._with_home(workload)
         node = self._nodes.get(key)
+        if workload.registration.open_tunnels is None:
+            kept = () if node is None else node.workload.registration.open_tunnels
+            workload = attrs.evolve(workload, registration=attrs.evolve(workload.registration, open_tunnels=kept))
+        if workload.registration.tunnel and (node is None or not node.workload.registration.tunnel):
+            self._check_tunnel_limit(key)
         changed = node is None or node.workload != workload
         if node is None:
             self._remove_former_keys(key)
@@ -387,8 +404,8 @@ class Nodes:
         node.certificate_expiry = certificate_expiry
         node.via, node.is_local = via, not via
         node.registered_at = now
-        if node.move(workload.address, connection, now, self.limits.ttl):
-            log.warning("two machines have the same hostname", extra={"node": key.name, "at": workload.address})
+        if node.move(workload, connection, now, self.limits.ttl):
+            log.warning("two machines have the same hostname", extra={"node": key.name, "at": node.origin})
         if changed:
             _log_health_change(key, node.workload, workload)
             if has_failed(node, workload):
@@ -496,12 +513,12 @@ class Nodes:
 
     def rows(self, version_of: Callable[[Node], str]) -> tuple[NodeStatus, ...]:
         """Return the rows of ``proxy-status``, ordered by namespace and name."""
-        rows = []
+        rows, tunnels = [], self.tunnels()
         for node in self._nodes.values():
             version = version_of(node)
             # A proxy that polls another control plane is compared only here.
             node.compare_version(version, trio.current_time())
-            rows.append(status_row(node, version))
+            rows.append(status_row(node, version, tunnels))
         return tuple(sorted(rows, key=lambda row: (row.namespace, row.name, row.service_account)))
 
     def connected(self) -> list[Node]:
@@ -544,6 +561,11 @@ class Nodes:
                 f"the limit of {self.limits.max_per_identity} registered proxies for one identity is reached: "
                 f"{key.spiffe_id}"
             )
+
+    def _check_tunnel_limit(self, key: NodeKey) -> None:
+        owners = [node.key.spiffe_id for node in self._nodes.values() if node.workload.registration.tunnel]
+        if is_share_used(owners.count(key.spiffe_id), MAX_TUNNELS - len(owners)):
+            raise TooManyNodes(f"{key.spiffe_id} has its share of the {MAX_TUNNELS} tunnels that a mesh can have")
 
     def _update_scope(self, node: Node, workload: Workload, trust_domain: str) -> None:
         """Compute the scope of a proxy from its registration and its pod."""
@@ -705,7 +727,7 @@ class ProxySource:
     _announced: Sequence[Entry] = attrs.field(default=(), init=False)
 
     def _announcements(self, workloads: Sequence[Workload]) -> Sequence[Entry]:
-        """The resource that describes the gateways. It stays the same object while only other workloads change."""
+        """The resources that describe gateways and tunnels. They stay the same objects while only other workloads change."""
         gateways = []
         for workload in workloads:
             registration = workload.registration
@@ -713,7 +735,9 @@ class ProxySource:
                 process = f"{workload.namespace} {workload.node} {registration.process}"
                 labels = dict(workload.labels)
                 gateways.append(RegisteredGateway(workload.namespace, labels, registration.routes_instances, process))
-        entries = SourceSet.of(self.name, announcement_documents(gateways, ORIGIN)).entries
+        entries = SourceSet.of(
+            self.name, (*announcement_documents(gateways, ORIGIN), *tunnel_documents(workloads))
+        ).entries
         if entries != self._announced:
             self._announced = entries
         return self._announced

@@ -14,6 +14,7 @@ from meshd.config.model.hosts import matches_workload_name, select_proxies, serv
 from meshd.config.model.proxy import ProxyAttributes, peer_of
 from meshd.control.health.outages import OUTAGES
 from meshd.control.registry.pods import PodLabels
+from meshd.control.sources.sidecars.tunnels import TunnelIndex
 from meshd.control.sources.sidecars.workloads import Workload
 from meshd.errors import ProblemKind
 from meshd.grouping import grouped
@@ -32,6 +33,7 @@ from meshd.protocol.messages.reports import (
     one_line,
 )
 from meshd.protocol.snapshot.sizes import REASON, Oversized
+from meshd.protocol.snapshot.tunnels import TUNNEL_NETWORK
 from meshd.text import first_names
 
 MAX_OVERLAP_TIME = 12.0
@@ -158,6 +160,11 @@ class Node:
         return f"{self.key.name}.{self.workload.namespace}"
 
     @property
+    def origin(self) -> str:
+        """The address that tells it from another proxy with the same name."""
+        return _origin(self.workload, self.connection)
+
+    @property
     def row_key(self) -> tuple[str, str, str]:
         """The name, namespace and service account, with which each row about a proxy begins."""
         return self.key.name, self.workload.namespace, self.workload.service_account
@@ -207,12 +214,12 @@ class Node:
         """Return the endpoints that it ejects now (trio's clock)."""
         return self.ejections.after(now - self.reported_at) if self.ejections else NO_EJECTIONS
 
-    def move(self, address: str, connection: str, now: float, ttl: float) -> bool:
+    def move(self, workload: Workload, connection: str, now: float, ttl: float) -> bool:
         """Record its address. Return whether this reveals a second proxy with the same name.
 
         ``ttl``: the lifetime of a registration.
         """
-        before, duplicate_at = self.workload.address, self.duplicate_at
+        before, address, duplicate_at = self.origin, _origin(workload, connection), self.duplicate_at
         last, self.connection = self.connection, connection
         if not (before and address) or address == before:
             return False
@@ -222,6 +229,10 @@ class Node:
             self.duplicate_at = now
         self.moved_from, self.previous_connection, self.moved_at = before, last, now
         return self.duplicate_at == now and now - duplicate_at >= ttl
+
+
+def _origin(workload: Workload, connection: str) -> str:
+    return connection.rpartition(":")[0] if workload.registration.tunnel else workload.address
 
 
 def loopback_place(workload: Workload) -> tuple[str, int] | None:
@@ -257,13 +268,16 @@ def scope_of(workload: Workload, trust_domain: str, pod: PodLabels | None = None
         topology=registration.topology,
         protocols=tuple((number, protocol) for number, protocol in ports if protocol),
         listen_ports=tuple((each.port, each.real_port) for each in moved_ports),
+        tunnel=workload.takes_tunnels if registration.kind == "gateway" else registration.tunnel,
     )
 
 
-def status_row(node: Node, version: str) -> NodeStatus:
+def status_row(node: Node, version: str, tunnels: TunnelIndex | None = None) -> NodeStatus:
     """Return the row of a proxy. ``version`` is the configuration that it should run now."""
-    registration = node.workload.registration
+    registration = (node.workload if tunnels is None else tunnels.with_route(node.workload)).registration
     status, address = node.status or PollStatus(), node.workload.address
+    if registration.tunnel:
+        address = TUNNEL_NETWORK
     return NodeStatus(
         name=node.key.name,
         namespace=node.workload.namespace,
@@ -433,7 +447,7 @@ def duplicate_name_findings(nodes: Iterable[Node]) -> tuple[Finding, ...]:
             DUPLICATE_NAME,
             Level.WARNING,
             f"two proxies have the name {node.key.name}, at "
-            f"{' and '.join(sorted((node.workload.address, node.moved_from)))}."
+            f"{' and '.join(sorted((node.origin, node.moved_from)))}."
             " Callers reach only one of them at a time. Give their machines different hostnames",
         )
         for node in nodes

@@ -62,7 +62,7 @@ def locate_metrics(registration: Registration, bound: str, caller: str, *, is_pr
         caller: The address from which the proxy connects; "" if it runs on this machine.
         is_private: Whether the proxy refuses clients with public addresses.
     """
-    if bound == RELAY:
+    if bound == RELAY or (bound and registration.tunnel):
         return attrs.evolve(registration, metrics=RELAYED)
     # Python refuses to convert a port with thousands of digits.
     with suppress(ConfigError, ValueError):

@@ -35,6 +35,8 @@ REPORT_INTERVAL = 10.0
 """Seconds between two reports of an agent."""
 MAX_PERMISSIVE_PORTS = 128
 """Of one workload. Each port has filter chains of its own."""
+TUNNEL_MACHINE = "meshd.dev/tunnel-machine"
+"""The label of sidecars with tunnels that names their machine. They call each other directly."""
 PERMISSIVE_PORTS = "meshd.dev/permissive-ports"
 """The label of a container with the ports that also accept callers without mutual TLS."""
 ALL_PERMISSIVE = f"{PERMISSIVE_PORTS}.all", "true"

@@ -61,6 +61,8 @@ class ApplicationFault(StrEnum):
     """Docker has no result yet, which can take a whole interval of the check, or the sidecar is loading its filters."""
     STOPPED = "stopped"
     """A user has stopped or paused the container."""
+    NO_TUNNEL = "no_tunnel"
+    """No gateway has its tunnel. Only the control plane sets this."""
 
 
 HARMLESS_FAULTS: Final = frozenset({ApplicationFault.NEVER_LISTENED, ApplicationFault.HEALTH_PENDING})

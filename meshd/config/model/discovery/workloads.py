@@ -16,6 +16,7 @@ from meshd.config.kinds.fields import TRUE, Map
 from meshd.config.kinds.networking.entries import ServiceEntry, WorkloadEntry
 from meshd.config.model.discovery.localities import NETWORK, locality_of
 from meshd.config.model.discovery.services import Port, Service
+from meshd.config.model.discovery.tunnels import TunnelRoute, tunnel_route
 from meshd.config.yaml.document import Document
 
 INBOUND_PORT: Final = "meshd.dev/inbound-port"
@@ -67,6 +68,7 @@ class Workload:
     held: str = ""
     """``POD_HELD`` of its pod."""
     container_ports: tuple[int, ...] = ()
+    tunnel: TunnelRoute | None = None
 
     @property
     def registered(self) -> bool:
@@ -103,6 +105,7 @@ class Backend:
     """As in ``Endpoint``. Only a headless service has such backends."""
     registered: bool = False
     """As in ``Workload``."""
+    tunnel: TunnelRoute | None = None
 
 
 Backends = tuple[tuple[int, tuple[Backend, ...]], ...]
@@ -122,6 +125,7 @@ def from_document(document: Document) -> Workload:
         container_ports=tuple(map(_port, annotations.get(CONTAINER_PORTS, "").split())),
         hostname=annotations.get(HOSTNAME, document.name).partition(".")[0],
         cluster=document.cluster,
+        tunnel=tunnel_route(document),
         last_choice=annotations.get(LAST_CHOICE, "") in TRUE,
         health_problem=_unhealthy_reason(document) if annotations.get(HEALTH_CHECKED, "") in TRUE else "",
     )
@@ -230,6 +234,7 @@ def _backend(workload: Workload, port: int, served: int) -> Backend:
         last_choice=workload.last_choice,
         unready=bool(workload.health_problem),
         registered=workload.registered,
+        tunnel=workload.tunnel,
     )
 
 

@@ -29,7 +29,9 @@ from meshd.config.kinds.networking.entries import WorkloadEntry
 from meshd.config.kinds.problems import Level
 from meshd.config.kinds.registry import MESHD
 from meshd.config.model.discovery.localities import NETWORK
+from meshd.config.model.discovery.networks import SYSTEM_NAMESPACES
 from meshd.config.model.discovery.services import ADDED_PORT, ANY_HTTP, HTTP_PORT, STICKY_LABEL, is_sticky
+from meshd.config.model.discovery.tunnels import REGISTRATION, TUNNEL_ROUTE, TunnelRoute
 from meshd.config.model.discovery.workloads import (
     APP_PORT,
     CONTAINER_PORTS,
@@ -48,7 +50,7 @@ from meshd.config.model.proxy import GROUP, SERVICE_LABEL, entry_in_group, label
 from meshd.config.model.replacement import (
     with_default_labels,
 )
-from meshd.config.yaml.document import Document, Origin
+from meshd.config.yaml.document import Document
 from meshd.errors import ConfigError
 from meshd.grouping import grouped
 from meshd.incremental.persistent import SortedMap, difference, update_groups
@@ -57,9 +59,10 @@ from meshd.protocol.messages.builds import creation_time
 from meshd.protocol.messages.docker import service_address
 from meshd.protocol.messages.long_polls import long_polls_annotation
 from meshd.protocol.messages.problems import ApplicationFault
-from meshd.protocol.messages.proxy import WORKLOAD_NAME, RegisteredWorkload
+from meshd.protocol.messages.proxy import WORKLOAD_NAME, RegisteredWorkload, write
+from meshd.protocol.snapshot.tunnels import tunnel_host
 
-ORIGIN = Origin("registration")
+ORIGIN = REGISTRATION
 HTTP_PORT_NAME = "http"
 FAILED_PROBE = "meshd.dev/failed-probe"
 """Annotation of a generated entry that is no endpoint. It marks the written entries of a captured machine as unhealthy."""
@@ -75,12 +78,23 @@ class Workload(RegisteredWorkload):
     """Why it cannot be an endpoint of the services that select it (``config/model/discovery/accounts.py``), "" if it can."""
     silent: bool = False
     """Whether its proxy has stopped renewing the registration, without unregistering."""
+    route: TunnelRoute | None = None
+    """The way through its tunnel: see ``tunnels.py``."""
 
     @property
     def address(self) -> str:
         """Its address for callers. Other machines cannot use a loopback address."""
         registration = self.registration
+        if registration.tunnel:
+            return tunnel_host(self.namespace, self.service_account, self.node)
         return self.home if self.home and self.at_home else registration.address
+
+    @property
+    def takes_tunnels(self) -> bool:
+        """Whether it is a gateway for tunnels. Not every team may start one, because it attracts all tunnels."""
+        registration = self.registration
+        is_gateway = bool(registration.tunnel_port and registration.address) and registration.kind == "gateway"
+        return is_gateway and self.namespace in SYSTEM_NAMESPACES
 
     @property
     def at_home(self) -> bool:
@@ -448,6 +462,8 @@ def _workload_entry(
         annotations[LAST_CHOICE] = "true"
     if workload.hostname:
         annotations[HOSTNAME] = workload.hostname
+    if workload.route is not None:
+        annotations[TUNNEL_ROUTE] = write(workload.route).decode()
     if registration.group:
         annotations[GROUP] = registration.group
     status: Map[str, Any] = Map()
