@@ -29,6 +29,7 @@ MODULES = {
     "passlib": "passlib.handlers.sha2_crypt",
     "pcre2": "pcre2",
     "protobuf": "google.protobuf.json_format",
+    "python-dotenv": "dotenv",
     "pyyaml": "yaml",
     "trio": "trio",
     "typer": "typer",
