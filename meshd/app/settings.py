@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Literal
 
@@ -190,14 +190,19 @@ class Application:
     """The command of ``meshd run``."""
 
     command: tuple[str, ...]
-    variables: Mapping[str, str] = attrs.field(factory=dict, repr=False)
-    """They replace the inherited ones."""
+    variables: Callable[[Mapping[str, str]], Mapping[str, str]] = dict
+    """Gets the values of ``urls``, and returns all variables that replace the inherited ones. Raises ConfigError."""
     urls: Mapping[str, ServiceBind] = attrs.field(factory=dict)
     """Variables whose values are the URLs of binds."""
     stops_with_interrupt: bool = False
     """Whether it first gets SIGINT, if no terminal can send that. Development servers are written for Ctrl-C."""
     mesh: Path | None = None
     """The runtime directory of a mesh with which it ends."""
+    note_address: Callable[[Address, Sequence[str], Mapping[str, str]], None] | None = None
+    """Gets each address that ``--upstream auto`` finds, with the command and its environment.
+
+    With it, the sidecar also finds out which of the application's ports speak HTTP.
+    """
 
 
 def is_empty_directory(path: Path) -> bool:

@@ -7,6 +7,7 @@ import os
 import shutil
 import subprocess
 from collections.abc import Collection, Mapping
+from pathlib import Path
 from typing import Final
 
 import trio
@@ -45,6 +46,15 @@ class ProcSockets:
                 self._listeners = listeners
         return self._addresses
 
+    async def find_program(self, address: Address) -> str:
+        """The name of the program that had this port at the last search; "" if it is unknown."""
+        wanted = {f"socket:[{inode}]" for inode, each in self._listeners.items() if each.port == address.port}
+        with contextlib.suppress(OSError):
+            for pid in sorted(self._tree.pids()):
+                if wanted & _open_sockets(_descriptors([pid])):
+                    return os.fsdecode(Path(f"/proc/{pid}/comm").read_bytes()).strip()  # noqa: ASYNC240 - no disk
+        return ""
+
     def _is_unchanged(self) -> bool:
         descriptors = _descriptors(self._tree.current_pids())
         if len(descriptors) > MAX_WATCHED_FILES + len(self._listeners):
@@ -81,12 +91,20 @@ class LsofSockets:
 
     async def find(self, *, is_idle: bool = False) -> frozenset[Address]:  # noqa: ARG002 - there is no cheaper way
         """The present addresses."""
+        return parse_lsof(await self._run("-iTCP", "-Ftn"))
+
+    async def find_program(self, address: Address) -> str:
+        """The name of the program that has this port; "" if it is unknown."""
+        lines = (await self._run(f"-iTCP:{address.port}", "-Fc")).splitlines()
+        return next((line[1:] for line in lines if line.startswith("c")), "")
+
+    async def _run(self, sockets: str, fields: str) -> str:
         pids = ",".join(map(str, self._tree.pids()))
         if not pids:
-            return frozenset()
-        command = (LSOF, "-nP", "-a", "-p", pids, "-iTCP", "-sTCP:LISTEN", "-Ftn")
+            return ""
+        command = (LSOF, "-nP", "-a", "-p", pids, sockets, "-sTCP:LISTEN", fields)
         result = await trio.run_process(command, capture_stdout=True, stderr=subprocess.DEVNULL, check=False)
-        return parse_lsof(result.stdout.decode("ascii", "replace"))
+        return result.stdout.decode("ascii", "replace")
 
 
 def parse_lsof(output: str) -> frozenset[Address]:

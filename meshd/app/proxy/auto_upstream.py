@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import ExitStack, suppress
 from typing import Final, Protocol
 
@@ -23,7 +23,8 @@ import attrs
 import trio
 
 from meshd.app.process.tree import SEARCH_INTERVAL, search_pause
-from meshd.app.proxy.port_choice import PortChoice, is_exposed
+from meshd.app.proxy.port_choice import PortChoice, PortProtocol, is_exposed
+from meshd.app.proxy.warnings import is_declared_tcp
 from meshd.app.settings import AUTO_PORT, AUTO_UPSTREAM
 from meshd.errors import ConnectionLost
 from meshd.net.abc import AcknowledgedConnection, Connection, Listener, Network
@@ -53,8 +54,11 @@ ACCEPT_PAUSES: Final = (0.001, 0.002, 0.005, 0.01, 0.02, *(0.05,) * 100)
 """Seconds between the checks whether a connection is accepted. After the last one, the server counts as busy."""
 MAX_RESETS: Final = 2
 """A server that resets more connections before their first byte does so on purpose."""
+SLOW_ANSWER: Final = 3 * SECONDS
+"""After this time, an address is used and announced although its protocol is still unknown."""
 LISTENS_FIELD: Final = "listens"
 EXPOSED_FIELD: Final = "exposed"
+PROTOCOL_FIELD: Final = "protocol"
 """The fields of the log line about a new address."""
 
 
@@ -64,6 +68,15 @@ class FindSockets(Protocol):
     async def __call__(self, *, is_idle: bool) -> frozenset[Address]:
         """The addresses of the application. ``is_idle``: no request has come since the last search."""
         ...
+
+
+@attrs.frozen
+class Inspection:
+    """The further work in a project of ``meshd up``."""
+
+    find_protocol: Callable[[Address], Awaitable[PortProtocol | None]]
+    """Returns None if the port has closed."""
+    note_address: Callable[[Address], None]
 
 
 class AutoUpstream:
@@ -84,6 +97,13 @@ class AutoUpstream:
         """Whether one has come since the beginning of the last search."""
         self._is_resting = False
         """Whether the last search may be too old for a request."""
+        self._is_restarting = False
+        self._is_tcp = False
+        """Whether a Service declares plain TCP, so that no port needs to speak HTTP."""
+        self._is_choosing = False
+        """Whether requests wait for the protocol of the address, because another port may be the right one."""
+        self._listening: frozenset[Address] = frozenset()
+        self._announced: tuple[Address, PortProtocol | None] | None = None
 
     @property
     def unready_reason(self) -> str:
@@ -93,26 +113,78 @@ class AutoUpstream:
     def note_applied(self, received: Snapshot) -> None:
         """Keep a snapshot, because another address needs another adaptation of it."""
         self._snapshot = received
+        self._is_tcp = is_declared_tcp(received, AUTO_PORT)
 
-    async def follow(self, find_sockets: FindSockets, preferred_port: int, apply: Callable[[Snapshot], None]) -> None:
+    def hold_requests(self) -> None:
+        """Call this before ``follow`` is cancelled for a restart. Requests then wait for the next ``follow``."""
+        self._is_restarting = True
+
+    async def follow(
+        self,
+        find_sockets: FindSockets,
+        preferred_port: int,
+        apply: Callable[[Snapshot], None],
+        inspection: Inspection | None = None,
+    ) -> None:
         """Search until cancelled, which means that the application has exited. ``preferred_port`` is 0 for none."""
         self._choice = PortChoice(preferred_port)
-        last_activity = trio.current_time()
+        self._is_restarting = False
+        self._announced = None
         try:
-            while True:
-                self._search_now = trio.Event()
-                started, before = trio.current_time(), self._choice
-                has_request, self._has_request = self._has_request, False
-                self._update(await find_sockets(is_idle=not has_request), apply)
-                if has_request or self._choice != before:
-                    last_activity = started
-                self._is_resting = started > last_activity + IDLE_TIME
-                await self._pause(search_pause(trio.current_time() - started))
+            async with trio.open_nursery() as inspection_nursery:
+                if inspection is not None:
+                    inspection_nursery.start_soon(self._find_protocols, inspection)
+                await self._search(find_sockets, apply, inspection)
         finally:
             self._is_resting = False
             self._choice = attrs.evolve(self._choice, address=None)
-            self._deadline = -math.inf
+            self._deadline = math.inf if self._is_restarting else -math.inf
             self._searched.set()
+            if self._is_restarting:
+                self._searched = trio.Event()
+
+    async def _search(
+        self, find_sockets: FindSockets, apply: Callable[[Snapshot], None], inspection: Inspection | None
+    ) -> None:
+        last_activity = trio.current_time()
+        while True:
+            self._search_now = trio.Event()
+            started, before = trio.current_time(), self._choice
+            has_request, self._has_request = self._has_request, False
+            self._update(await find_sockets(is_idle=not has_request), apply)
+            self._announce(inspection)
+            self._searched.set()
+            self._searched = trio.Event()
+            if has_request or self._choice != before:
+                last_activity = started
+            self._is_resting = started > last_activity + IDLE_TIME
+            await self._pause(search_pause(trio.current_time() - started))
+
+    async def _find_protocols(self, inspection: Inspection) -> None:
+        """Ask each chosen port once. A server that reloads keeps its protocol."""
+        while True:
+            await self._searched.wait()
+            address = self._choice.address
+            if address is None or self._protocol_at(address) not in {None, PortProtocol.UNKNOWN}:
+                continue
+            async with trio.open_nursery() as timer_nursery:
+                timer_nursery.start_soon(self._note_slow_answer, address)
+                protocol = await inspection.find_protocol(address)
+                timer_nursery.cancel_scope.cancel()
+            if protocol is not None:
+                self._note_protocol(address, protocol)
+
+    async def _note_slow_answer(self, address: Address) -> None:
+        await trio.sleep(SLOW_ANSWER)
+        self._note_protocol(address, PortProtocol.UNKNOWN)
+
+    def _note_protocol(self, address: Address, protocol: PortProtocol) -> None:
+        if not self._is_tcp:
+            self._choice = self._choice.with_protocol(address.port, protocol)
+        self._search_now.set()
+
+    def _protocol_at(self, address: Address) -> PortProtocol | None:
+        return PortProtocol.TCP if self._is_tcp else self._choice.protocols.get(address.port)
 
     async def _pause(self, seconds: float) -> None:
         if self._is_resting:
@@ -127,6 +199,7 @@ class AutoUpstream:
 
     def _update(self, listening: frozenset[Address], apply: Callable[[Snapshot], None]) -> None:
         now = trio.current_time()
+        self._listening = listening
         self._choice = self._choice.after(listening, now)
         address = self._choice.address
         if address is None:
@@ -137,10 +210,21 @@ class AutoUpstream:
             self.address = address
             if self._snapshot is not None:
                 apply(self._snapshot)
-            fields = {LISTENS_FIELD: str(address), EXPOSED_FIELD: is_exposed(address.port, listening)}
-            logger.info("found the application's port", extra=fields)
-        self._searched.set()
-        self._searched = trio.Event()
+
+    def _announce(self, inspection: Inspection | None) -> None:
+        """Log a new address. With an inspection, this waits for its protocol."""
+        address = self._choice.address
+        protocol = None if address is None or inspection is None else self._protocol_at(address)
+        is_pending = inspection is not None and protocol is None
+        self._is_choosing = is_pending and len({each.port for each in self._listening}) > 1
+        if address is None or is_pending or (address, protocol) == self._announced:
+            return
+        self._announced = (address, protocol)
+        fields = {LISTENS_FIELD: str(address), EXPOSED_FIELD: is_exposed(address.port, self._listening)}
+        if inspection is not None:
+            fields[PROTOCOL_FIELD] = str(protocol)
+            inspection.note_address(address)
+        logger.info("found the application's port", extra=fields)
 
     def wrap_network(self, network: Network) -> Network:
         """The same network, whose connections to the application wait for it."""
@@ -167,7 +251,7 @@ class AutoUpstream:
         while True:
             self._has_request = True
             # Another program may have taken the port during a long pause.
-            if self._choice.address is not None and not self._is_resting:
+            if self._choice.address is not None and not (self._is_resting or self._is_choosing):
                 with suppress(ConnectionLost):
                     return await network.connect(self._choice.address, source=source)
             if has_searched and not self._is_resting and trio.current_time() >= self._deadline:

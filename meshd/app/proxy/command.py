@@ -39,6 +39,8 @@ class RunningCommand:
     child: subprocess.Popen[bytes]
     tree: ProcessTree
     has_own_session: bool
+    command: Sequence[str] = ()
+    environ: Mapping[str, str] = attrs.field(factory=dict, repr=False)
 
     def interrupt(self) -> None:
         """Do what Ctrl-C does in a terminal. It needs its own session."""
@@ -114,7 +116,7 @@ def start_command(command: Sequence[str], environ: Mapping[str, str], stdout: in
         stack.callback(tree.send_signal, signal.SIGKILL)
         if has_own_session:
             kill_group_on_close(reader, child.pid, signal.SIGTERM)
-        yield RunningCommand(child, tree, has_own_session)
+        yield RunningCommand(child, tree, has_own_session, command, environ)
 
 
 def _has_terminal() -> bool:

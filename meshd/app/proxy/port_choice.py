@@ -5,11 +5,13 @@
 3. A port that was open beside a better one never counts. During a restart, it may be the only one for a moment.
 4. Helper processes listen at ports that the system chooses, often before the server does. Such a port counts only if
    the application has never had another one, and after ``EPHEMERAL_DELAY``.
+5. A port that is known not to speak HTTP counts only if the application has never had one that does.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection
+import enum
+from collections.abc import Collection, Mapping
 from typing import Final
 
 import attrs
@@ -25,6 +27,22 @@ EPHEMERAL_DELAY: Final = 3 * SECONDS
 _LOOPBACK_OF: Final = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104 - never bound
 
 
+class PortProtocol(enum.StrEnum):
+    """What a server speaks at a port."""
+
+    HTTP = "http"
+    HTTP2 = "http2"
+    """Only this version, as for gRPC."""
+    TLS = "tls"
+    TCP = "tcp"
+    UNKNOWN = "unknown"
+    """It has not answered yet."""
+
+
+_HTTP: Final = frozenset({PortProtocol.HTTP, PortProtocol.HTTP2})
+_NOT_HTTP: Final = frozenset({PortProtocol.TLS, PortProtocol.TCP})
+
+
 @attrs.frozen
 class PortChoice:
     """The choice after a search, and what it has learnt for the next one."""
@@ -37,9 +55,16 @@ class PortChoice:
     had_fixed_port: bool = False
     ephemeral_since: float | None = None
     """When the application first listened only at ephemeral ports."""
+    protocols: Mapping[int, PortProtocol] = attrs.field(factory=dict)
+
+    def with_protocol(self, port: int, protocol: PortProtocol) -> PortChoice:
+        """The choice that knows the protocol of a port. If that is not HTTP, the ports beside it count again."""
+        secondary = frozenset() if protocol in _NOT_HTTP else self.secondary
+        return attrs.evolve(self, protocols={**self.protocols, port: protocol}, secondary=secondary)
 
     def after(self, listening: Collection[Address], now: float) -> PortChoice:
         """The choice when the application listens at these addresses."""
+        listening = self._candidates(listening)
         ports = {address.port for address in listening}
         if self.preferred in ports:
             return self._with_fixed_port(self.preferred, listening)
@@ -54,8 +79,15 @@ class PortChoice:
             return self
         return attrs.evolve(self, address=_address_at(min(ports), listening))
 
+    def _candidates(self, listening: Collection[Address]) -> Collection[Address]:
+        rest = [address for address in listening if self.protocols.get(address.port) not in _NOT_HTTP]
+        ports = {address.port for address in rest} - DEBUGGER_PORTS
+        has_fixed_port = any(port == self.preferred or port < FIRST_EPHEMERAL_PORT for port in ports)
+        return rest if has_fixed_port or not _HTTP.isdisjoint(self.protocols.values()) else listening
+
     def _with_fixed_port(self, port: int, listening: Collection[Address]) -> PortChoice:
-        others = {address.port for address in listening if address.port != port}
+        is_fallback = self.protocols.get(port) in _NOT_HTTP
+        others = {address.port for address in listening if address.port != port and not is_fallback}
         address = _address_at(port, listening)
         return attrs.evolve(self, address=address, secondary=self.secondary | others, had_fixed_port=True)
 

@@ -30,6 +30,7 @@ from meshd.app.proxy.start import ProxyProgram
 from meshd.app.settings import Application, SidecarSettings
 from meshd.children import shell_exit_code, wait_exit, wait_reported_exit
 from meshd.control import discovery
+from meshd.net import linux
 from meshd.net.owners import run_job
 from meshd.units import SECONDS
 
@@ -125,11 +126,12 @@ class ApplicationRunner:
             self.sidecar.proxy.parts.status.instance.note_child(self.code)
 
     def _environment(self) -> dict[str, str]:
+        """The application's environment, with the present content of a project's files. Raises ConfigError."""
         proxy = self.sidecar.proxy
-        variables = dict(self.application.variables)
+        urls = {}
         for name, bind in self.application.urls.items():
-            variables[name] = f"http://{proxy.parts.engine.addresses[listener_name(bind)]}"
-        return environment(self.environ, proxy.role.ports.outbound, variables)
+            urls[name] = f"http://{proxy.parts.engine.addresses[listener_name(bind)]}"
+        return environment(self.environ, proxy.role.ports.outbound, self.application.variables(urls))
 
     async def _wait_exit(self, running: RunningCommand) -> None:
         async with trio.open_nursery() as application_nursery:
@@ -168,9 +170,17 @@ class ApplicationRunner:
         if proxy.role.auto_upstream is None:
             return
         search = select_search()(running.tree)
-        port = self._environment().get("PORT", "")
+        port = running.environ.get("PORT", "")
+        inspection = None
+        if (note_address := self.application.note_address) is not None:
+            # Only the sidecars of a project need these modules.
+            from meshd.app.proxy.auto_upstream import Inspection
+            from meshd.app.proxy.port_protocol import ProtocolProbe
+
+            probe = ProtocolProbe(proxy.parts.deps.network, linux.awaits_accept, search.find_program)
+            inspection = Inspection(probe.find, lambda address: note_address(address, running.command, running.environ))
         await proxy.role.auto_upstream.follow(
-            search.find, int(port) if port.isdecimal() else 0, proxy.parts.applier.apply
+            search.find, int(port) if port.isdecimal() else 0, proxy.parts.applier.apply, inspection
         )
 
     async def _stop_with_mesh(self, mesh: Path) -> None:

@@ -13,7 +13,7 @@ from meshd.app.proxy.sources.plain import VERSION
 from meshd.app.proxy.warnings import exposure_warning, local_only_note, loopback_warning
 from meshd.app.settings import ServiceBind, SidecarSettings
 from meshd.errors import ConfigError
-from meshd.net.address import Address
+from meshd.net.address import Address, is_loopback
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.upstream.inbound import loopback_ports
 
@@ -60,6 +60,9 @@ class WarningLog:
     def _log_loopback_source(self, snapshot: Snapshot, upstream: Address) -> None:
         """Without ``--upstream-source``, the application may trust all callers as local ones."""
         if self._settings.upstream_source or self._warned_of_loopback:
+            return
+        if self._settings.finds_upstream and self._inbound is not None and is_loopback(self._inbound.host):
+            # All callers are on this machine, as in `meshd up`.
             return
         if warning := loopback_warning(snapshot, upstream, self._settings.protocol):
             self._warned_of_loopback = True

@@ -67,14 +67,8 @@ def loopback_warning(snapshot: Snapshot, upstream: Address, protocol: str) -> st
     """
     if not is_loopback(upstream.host):
         return ""
-    chains = [
-        chain
-        for listener in snapshot.listeners
-        if listener.direction is Direction.INBOUND
-        for chain in listener.chains
-        if chain.match.destination_port == (listener.default_destination_port or upstream.port)
-    ]
-    declared = protocol == "tcp" or (bool(chains) and all(chain.http is None for chain in chains))
+    chains = _inbound_chains(snapshot, upstream.port)
+    declared = protocol == "tcp" or is_declared_tcp(snapshot, upstream.port)
     likely = not protocol and upstream.port in DATABASE_PORTS and any(chain.tcp is not None for chain in chains)
     if not (declared or likely):
         return ""
@@ -83,6 +77,22 @@ def loopback_warning(snapshot: Snapshot, upstream: Address, protocol: str) -> st
         f"the application at {upstream} sees every caller as {seen}, and many databases let this address log in without a password: "
         f"set --upstream-source to {other}. If the application requires a password from {seen}, --upstream-source {seen} silences this warning"
     )
+
+
+def is_declared_tcp(snapshot: Snapshot, port: int) -> bool:
+    """Whether the sidecar passes all connections for a port of the application on as plain TCP."""
+    chains = _inbound_chains(snapshot, port)
+    return bool(chains) and all(chain.http is None for chain in chains)
+
+
+def _inbound_chains(snapshot: Snapshot, port: int) -> list[FilterChain]:
+    return [
+        chain
+        for listener in snapshot.listeners
+        if listener.direction is Direction.INBOUND
+        for chain in listener.chains
+        if chain.match.destination_port == (listener.default_destination_port or port)
+    ]
 
 
 def plain_proxy_warning(local: Address | None, *, other_control: bool) -> str:

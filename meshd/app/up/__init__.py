@@ -5,5 +5,5 @@ starts ``control.py``, ``gateway.py`` and a ``meshd run`` for each line. ``resou
 applies beside the user's. ``output.py`` merges the output of all processes, and ``lines.py`` formats it.
 
 ``project.py`` lets other commands find the mesh by the project's directory. ``membership.py`` gives a proxy its
-settings, whether the launcher or the user has started it.
+settings, whether the launcher or the user has started it. ``checkouts.py`` finds the ports of other checkouts.
 """

@@ -1,69 +1,176 @@
-r"""Parses a ``.env`` file. Pure.
+"""Decides which variables of ``.env`` files a process gets. python-dotenv parses the files. Pure.
 
-The format has no standard. This is the part on which the common parsers agree:
-
-* ``NAME=VALUE``, with optional ``export`` and spaces. A ``#`` at the start of a line or after a space begins a comment.
-* A value in quotes can have several lines. Double quotes know the escapes ``\n``, ``\r``, ``\t``, ``\"``, ``\$`` and
-  ``\\``.
-* ``$NAME`` is not expanded, because passwords contain ``$``.
+An application's own loader keeps each variable that is already set. So meshd sets a variable only to the value that
+the loader would choose. Where the common loaders choose differently, it leaves the variable to the application.
 """
 
 from __future__ import annotations
 
+import io
 import re
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
+import attrs
+from dotenv.parser import parse_stream
+from dotenv.variables import Variable, parse_variables
+
 from meshd.errors import ConfigError
+from meshd.units import KIB, MIB
 
-_BLANK: Final = re.compile(r"[^\S\n]*(?:#.*)?(?:\n|\Z)")
-_EXPORT: Final = re.compile(r"[^\S\n]*export[^\S\n]+[A-Za-z_][A-Za-z0-9_]*[^\S\n]*(?:\n|\Z)")
-"""In a file that is also a shell script, such a line changes no value."""
-_NAME: Final = re.compile(r"[^\S\n]*(?:export[^\S\n]+)?([A-Za-z_][A-Za-z0-9_.-]*)[^\S\n]*=")
-_QUOTE: Final = re.compile(r"""[^\S\n]*(["'])""")
-_QUOTED: Final = {'"': re.compile(r'((?>[^"\\]|\\.)*+)"', re.DOTALL), "'": re.compile(r"([^']*)'")}
-_UNQUOTED: Final = re.compile(r".*")
-_COMMENT: Final = re.compile(r"\s#")
-_ESCAPE: Final = re.compile(r'\\([nrt"$\\])')
-_CONTROL_CHARACTERS: Final = {"n": "\n", "r": "\r", "t": "\t"}
+Ranking = tuple[str, ...]
+"""The names of files. A later one takes precedence."""
+
+DEVELOPMENT: Final = (
+    (".env", ".env.local", ".env.development", ".env.development.local"),
+    (".env", ".env.development", ".env.local", ".env.development.local"),
+)
+"""The ranking of Vite, and that of Next.js and Rails."""
+TEST_FILES: Final = (".env.test", ".env.test.local")
+TEST: Final = ((".env", ".env.local", *TEST_FILES), (".env", *TEST_FILES))
+"""The same for tests. Next.js and Rails skip ``.env.local``, which often names the database for development."""
+MAX_VALUE_SIZE: Final = 120 * KIB
+"""Linux limits one variable to 128 KiB (``MAX_ARG_STRLEN``)."""
+MAX_TOTAL_SIZE: Final = 1 * MIB
+"""macOS limits the whole environment to this size (``ARG_MAX``)."""
+MAX_DEPTH: Final = 100
+"""Of references to values with references. It stays far below Python's recursion limit."""
+MAX_LISTED: Final = 5
+"""The names or lines in one note."""
+_NAME_OF_LINE: Final = re.compile(r"^[^\S\n]*(?:export[^\S\n]+)?([\w.-]+)[^\S\n]*[=:]", re.MULTILINE)
+_BARE_REFERENCE: Final = re.compile(r"\$(\w+)")
 
 
-def parse_dotenv(text: str, file: str) -> dict[str, str]:
-    """The variables of a text. The last value of a name counts.
+@attrs.frozen
+class Assignment:
+    """One ``NAME=VALUE`` of a file."""
+
+    name: str
+    value: str | None = attrs.field(repr=False)
+    """Before the expansion. None if the line is unreadable: another loader may read it, so no lower file counts."""
+    origin: str
+
+
+@attrs.frozen
+class EnvFile:
+    """The content of a file."""
+
+    assignments: tuple[Assignment, ...]
+    unreadable: tuple[str, ...]
+    """The origins of the lines that python-dotenv skips."""
+
+
+@attrs.frozen
+class Variables:
+    """What a process gets from the files."""
+
+    values: Mapping[str, str] = attrs.field(repr=False)
+    notes: tuple[str, ...]
+    """What the user must know about them. A note never has a value, because that may be a secret."""
+
+
+def parse_dotenv(text: str, file: str) -> EnvFile:
+    """The content of a text."""
+    assignments, unreadable = [], []
+    for binding in parse_stream(io.StringIO(text)):
+        source = binding.original.string
+        # The statement begins with the blank lines before it.
+        line = binding.original.line + source.removesuffix(source.lstrip()).count("\n")
+        origin = f"{file}:{line}"
+        if binding.error or "=" in (binding.key or ""):
+            unreadable.append(origin)
+            assignments += [Assignment(name, None, origin) for name in _NAME_OF_LINE.findall(source)]
+        elif binding.key is not None and binding.value is not None:
+            assignments.append(Assignment(binding.key, binding.value, origin))
+    return EnvFile(tuple(assignments), tuple(unreadable))
+
+
+def rankings(named: Sequence[str], *, for_tests: bool) -> tuple[Ranking, ...]:
+    """The rankings that must agree. ``named`` are the files of ``--env-file``."""
+    if not named:
+        return TEST if for_tests else DEVELOPMENT
+    return ((*named, *(name for name in TEST_FILES if for_tests and name not in named)),)
+
+
+def choose_variables(files: Mapping[str, EnvFile], orders: Sequence[Ranking], environ: Mapping[str, str]) -> Variables:
+    """The variables that the files add to an environment, which takes precedence.
 
     Raises:
-        ConfigError: a line is invalid. The message does not quote it, because it may have a secret.
+        ConfigError: the references of a value are too deep, or make it too large.
     """
-    variables = {}
-    position = 0
-    while position < len(text):
-        if blank := _BLANK.match(text, position) or _EXPORT.match(text, position):
-            position = blank.end()
-            continue
-        try:
-            name, value, position = _parse_assignment(text, position)
-        except ValueError as error:
-            line = text.count("\n", 0, position) + 1
-            raise ConfigError(str(error), origin=f"{file}:{line}") from error
-        variables[name] = value
-    return variables
+    first, *others = (_Expansion(files, order, environ).values() for order in orders)
+    names = dict.fromkeys(name for values in (first, *others) for name in values)
+    disputed = [name for name in names if any(values.get(name) != first.get(name) for values in others)]
+    unset = set(disputed)
+    values = {name: value for name, value in first.items() if value is not None and name not in unset}
+    notes = list(_syntax_notes(files, values, environ))
+    if disputed:
+        problem = f"meshd does not set {_list(disputed)}, because frameworks disagree on the rank of .env.local"
+        hint = f"for one that loads no file, put the value in {orders[0][-1]}"
+        notes.append(f"{problem}: an application's own loader decides; {hint}")
+    return Variables(values, tuple(notes))
 
 
-def _parse_assignment(text: str, position: int) -> tuple[str, str, int]:
-    """The name, the value, and the position after them. Raises ValueError."""
-    start = _NAME.match(text, position)
-    if start is None:
-        raise ValueError("expected NAME=VALUE; begin a comment with #, and put a value of several lines in quotes")
-    name = start[1]
-    quote = _QUOTE.match(text, start.end())
-    if quote is None:
-        rest = _UNQUOTED.match(text, start.end())
-        assert rest is not None, "it also matches an empty text"
-        return name, _COMMENT.split(rest[0])[0].strip(), rest.end()
-    quoted = _QUOTED[quote[1]].match(text, quote.end())
-    end = _BLANK.match(text, quoted.end()) if quoted else None
-    if quoted is None or end is None:
-        raise ValueError(f"the value of {name} begins with {quote[1]}, so it must end with that quote, too")
-    value = quoted[1]
-    if quote[1] == '"':
-        value = _ESCAPE.sub(lambda escape: _CONTROL_CHARACTERS.get(escape[1], escape[1]), value)
-    return name, value, end.end()
+def _syntax_notes(files: Mapping[str, EnvFile], values: Mapping[str, str], environ: Mapping[str, str]) -> Iterator[str]:
+    if unreadable := [origin for file in files.values() for origin in file.unreadable]:
+        yield f"{_list(unreadable)}: skipped, because it is not NAME=VALUE with matching quotes"
+    assignments = [assignment for file in files.values() for assignment in file.assignments]
+    known = {assignment.name for assignment in assignments} | {name for name in environ if name.startswith("MESH_")}
+    bare = [name for name, value in values.items() if not known.isdisjoint(_BARE_REFERENCE.findall(value))]
+    if bare:
+        yield f"$NAME stays as typed in {_list(bare)}: to insert a variable, write ${{NAME}}"
+
+
+def _list(items: Sequence[str]) -> str:
+    rest = len(items) - MAX_LISTED
+    return ", ".join(items[:MAX_LISTED]) + (f" and {rest} more" if rest > 0 else "")
+
+
+class _Expansion:
+    """Replaces each ``${NAME}`` with the value that ``NAME`` finally has, so a higher file also changes derived values.
+
+    python-dotenv expands one file at a time, and only with this process's environment.
+    """
+
+    def __init__(self, files: Mapping[str, EnvFile], order: Ranking, environ: Mapping[str, str]) -> None:
+        self._environ = environ
+        self._assignments: dict[str, list[Assignment]] = {}
+        for assignment in (each for name in order if name in files for each in files[name].assignments):
+            self._assignments.setdefault(assignment.name, []).append(assignment)
+        self._expanded: dict[Assignment, str | None] = {}
+        self._size = 0
+
+    def values(self) -> dict[str, str | None]:
+        """The variables that the environment lacks. A value is None if it depends on an unreadable line."""
+        return {
+            name: self._expand(each[-1], 0) for name, each in self._assignments.items() if name not in self._environ
+        }
+
+    def _expand(self, assignment: Assignment, depth: int) -> str | None:
+        if assignment.value is None or assignment in self._expanded:
+            return self._expanded.get(assignment)
+        if depth > MAX_DEPTH:
+            raise ConfigError(
+                f"more than {MAX_DEPTH} references lead here: write a value out", origin=assignment.origin
+            )
+        # A reference to its own name means the assignment before it.
+        stack = self._assignments[assignment.name]
+        stack.pop()
+        self._expanded[assignment] = self._join(assignment, depth)
+        stack.append(assignment)
+        return self._expanded[assignment]
+
+    def _join(self, assignment: Assignment, depth: int) -> str | None:
+        text = ""
+        for atom in parse_variables(assignment.value or ""):
+            part: str | None = atom.resolve(self._environ)
+            if isinstance(atom, Variable) and atom.name not in self._environ and self._assignments.get(atom.name):
+                part = self._expand(self._assignments[atom.name][-1], depth + 1)
+            if part is None:
+                return None
+            text += part
+            self._size += len(part)
+            if len(text) > MAX_VALUE_SIZE or self._size > MAX_TOTAL_SIZE:
+                problem = "the references make the variables too large for a process: remove some"
+                raise ConfigError(problem, origin=assignment.origin)
+        return text

@@ -1,22 +1,23 @@
-"""Reads the Procfile and the ``.env`` file of a project."""
+"""Reads the Procfile and the ``.env`` files of a project."""
 
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from meshd.app.up.dotenv import parse_dotenv
+from meshd.app.up.dotenv import Variables, choose_variables, parse_dotenv, rankings
 from meshd.app.up.procfile import EXAMPLE, Entry, parse_procfile
-from meshd.app.up.project import PROCFILES, STORE
+from meshd.app.up.project import PROCFILES, STORE, Project
 from meshd.errors import ConfigError, StartError, describe_os_error
 from meshd.text import NotText, read_text
 from meshd.units import KIB
 
-ENV_FILE: Final = ".env"
 MAX_FILE_SIZE: Final = 120 * KIB
 """Linux limits one argument or variable to 128 KiB (``MAX_ARG_STRLEN``)."""
+_DESCRIPTORS: Final = ("/dev/stdin", "/dev/fd/", "/proc/self/")
+"""These paths mean something else in each process."""
 
 
 def find_procfile() -> Path:
@@ -33,11 +34,6 @@ def find_procfile() -> Path:
     )
 
 
-def find_env_files() -> tuple[Path, ...]:
-    """The ``.env`` file of the working directory, if it has one. A directory with this name is a Python environment."""
-    return (Path(ENV_FILE),) if Path(ENV_FILE).is_file() else ()
-
-
 def check_store() -> None:
     """Refuse a link without a target, because the mesh would run without its policies. Raises StartError."""
     if os.path.lexists(STORE) and not STORE.is_dir():
@@ -46,31 +42,52 @@ def check_store() -> None:
 
 def read_procfile(path: Path) -> tuple[Entry, ...]:
     """The entries of a Procfile. Raises ConfigError."""
-    return parse_procfile(_read(path), str(path))
+    return parse_procfile(_read(path, str(path)), str(path))
 
 
-def read_variables(paths: Iterable[Path]) -> dict[str, str]:
-    """The variables of ``.env`` files. A later file takes precedence. Raises ConfigError."""
-    variables: dict[str, str] = {}
-    for path in paths:
-        variables |= parse_dotenv(_read(path), str(path))
-    return variables
+def read_pipes(named: Sequence[str], report: Callable[[str], None]) -> dict[str, str]:
+    """The texts of the ``.env`` files that can be read only once. ``named``: see ``rankings``. Raises ConfigError."""
+    orders = (*rankings(named, for_tests=False), *rankings(named, for_tests=True))
+    texts = {}
+    for name in dict.fromkeys(name for order in orders for name in order):
+        path = Path(name)
+        if name.startswith(_DESCRIPTORS):
+            texts[name] = _read(path, name)
+        elif path.is_fifo():
+            # A password manager may first ask for permission.
+            report(f"waiting for the pipe {name}")
+            texts[name] = _read(path, name)
+    return texts
 
 
-def _read(path: Path) -> str:
+def read_variables(project: Project, environ: Mapping[str, str], *, for_tests: bool = False) -> Variables:
+    """What the ``.env`` files now add to an environment. Raises ConfigError."""
+    orders = rankings(project.env_files, for_tests=for_tests)
+    env_files = {}
+    for name in dict.fromkeys(name for order in orders for name in order):
+        path = Path(project.directory, name)
+        if name in project.piped:
+            env_files[name] = parse_dotenv(project.piped[name], name)
+        # A directory with the name .env is a Python environment.
+        elif name in project.env_files or path.is_file():
+            env_files[name] = parse_dotenv(_read(path, name), name)
+    return choose_variables(env_files, orders, environ)
+
+
+def _read(path: Path, name: str) -> str:
     try:
         with path.open("rb") as file:
             data = file.read(MAX_FILE_SIZE + 1)
     except OSError as error:
-        raise ConfigError(f"the file is unreadable: {describe_os_error(error)}", origin=str(path)) from error
+        raise ConfigError(f"the file is unreadable: {describe_os_error(error)}", origin=name) from error
     if len(data) > MAX_FILE_SIZE:
-        raise ConfigError(f"the file is larger than {MAX_FILE_SIZE // KIB} KiB: check its name", origin=str(path))
+        raise ConfigError(f"the file is larger than {MAX_FILE_SIZE // KIB} KiB: check its name", origin=name)
     try:
         text = read_text(data)
     except NotText as error:
-        raise ConfigError(str(error), origin=f"{path}:{error.position[0]}") from error
+        raise ConfigError(str(error), origin=f"{name}:{error.position[0]}") from error
     if "\0" in text:
         line = text.partition("\0")[0].count("\n") + 1
-        raise ConfigError("the line has a NUL character: save the file as UTF-8 text", origin=f"{path}:{line}")
+        raise ConfigError("the line has a NUL character: save the file as UTF-8 text", origin=f"{name}:{line}")
     # The processes must get UTF-8, also if the locale has another encoding.
     return os.fsdecode(text.encode())

@@ -12,6 +12,7 @@ from functools import partial
 from pathlib import Path
 from typing import NoReturn
 
+import attrs
 import trio
 
 from meshd.app.launcher.children import Children
@@ -21,9 +22,10 @@ from meshd.app.launcher.spares import Spare, can_fork, fork_spares
 from meshd.app.process import journal
 from meshd.app.process.runtime import open_dependencies, share_modules
 from meshd.app.proxy.command import check_program
-from meshd.app.up import files, plan
+from meshd.app.up import checkouts, files, plan
 from meshd.app.up.client import MeshClient
 from meshd.app.up.lines import variable_notes
+from meshd.app.up.membership import application_variables
 from meshd.app.up.output import Output
 from meshd.app.up.plan import Command, Layout, UpSettings
 from meshd.app.up.processes import Starter
@@ -60,14 +62,15 @@ def run(settings: UpSettings) -> int:
     """
     entries = files.read_procfile(settings.procfile or files.find_procfile())
     started = plan.select_entries(entries, settings.excluded)
-    variables = files.read_variables(settings.env_files or files.find_env_files())
-    environ = {**os.environ, **variables}
-    wanted = plan.wanted_ports(entries, environ)
     files.check_store()
     _check_command(settings.command, entries)
     lock = open_locked(Path.cwd())
     if lock is None:
         _join_running_mesh(settings)
+    env_files = tuple(map(str, settings.env_files))
+    project = Project({}, 0, os.getpid(), str(Path.cwd()), env_files, files.read_pipes(env_files, _report))
+    environ = {**os.environ, **files.read_variables(project, os.environ).values}
+    wanted = plan.wanted_ports(entries, environ)
     spares = _fork_spares(len(started) + bool(settings.command))
     with contextlib.ExitStack() as stack:
         stack.callback(os.close, lock)
@@ -77,11 +80,48 @@ def run(settings: UpSettings) -> int:
         gateway = reservations.take_address(settings.port)
         console = reservations.take_address(plan.CONSOLE_ADDRESS)
         ports = {service: reservations.take_port(port) for service, port in wanted.items()}
+        project = attrs.evolve(project, ports=ports, gateway_port=gateway.port)
+        contested = _find_contested(started, project)
+        notes = (*_file_notes(project, settings.command), *variable_notes(environ, wanted, ports))
         runtime = stack.enter_context(_runtime_directory())
-        write_project(runtime, Project(ports, gateway.port, variables, os.getpid()))
+        write_project(runtime, project)
         excluded = tuple(entry for entry in entries if entry not in started)
-        layout = Layout(started, excluded, runtime, gateway, console, tuple(variable_notes(environ, wanted, ports)))
+        layout = Layout(started, excluded, runtime, gateway, console, notes, contested)
         return run_launcher(partial(_main, layout, settings, spares))
+
+
+def _report(text: str) -> None:
+    journal.report(f"meshd: {text}", journal.INFO)
+
+
+def _file_notes(project: Project, command: Command) -> list[str]:
+    """The notes about the ``.env`` files. Raises ConfigError."""
+    urls = {plan.mesh_variable(service, "URL"): "" for service in project.ports}
+    notes = list(application_variables(project, "", urls).notes)
+    for note in application_variables(project, plan.COMMAND_SERVICE, urls).notes if command else ():
+        if note not in notes:
+            notes.append(f"for {command[0]}: {note}")
+    return notes
+
+
+def _find_contested(entries: Sequence[Entry], project: Project) -> dict[str, str]:
+    """The value for ``Layout.contested``.
+
+    Raises:
+        StartError: a line names a port that it has in another checkout.
+    """
+    contested = {}
+    for used in checkouts.used_ports(os.environ):
+        for entry in entries:
+            if entry.service != used.service:
+                continue
+            own = {"PORT": str(project.ports[entry.service])}
+            environ = {**os.environ, **application_variables(project, entry.service, own).values}
+            if used.is_named_by(entry.command, environ):
+                raise StartError(used.problem(entry))
+            if used.may_be_needed_by(entry.command, environ):
+                contested[entry.service] = used.problem(entry)
+    return contested
 
 
 def _fork_spares(sidecars: int) -> list[Spare]:
@@ -125,7 +165,9 @@ def _join_running_mesh(settings: UpSettings) -> NoReturn:
     if settings.changes_mesh:
         raise StartError(f"{problem}, and flags cannot change its mesh: {hint}, or give only the command")
     run_launcher(partial(_check_configuration, Address.parse(control.console)))
-    journal.report(f"meshd: {problem}, so the command uses that mesh", journal.INFO)
+    _report(f"{problem}, so the command uses that mesh")
+    for note in application_variables(read_project(place.runtime), plan.COMMAND_SERVICE, {}).notes:
+        _report(note)
     arguments = plan.client_command(settings.command)
     wait_for_readers()
     os.execve(arguments[0], arguments, _environment(place.runtime))  # noqa: S606 - our own command line

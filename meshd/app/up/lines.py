@@ -7,8 +7,9 @@ import shlex
 from collections.abc import Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
+from meshd.app.proxy.auto_upstream import EXPOSED_FIELD, LISTENS_FIELD, PROTOCOL_FIELD
 from meshd.app.proxy.command import has_own_proxy
-from meshd.app.proxy.warnings import DATABASE_PORTS
+from meshd.app.proxy.port_choice import PortProtocol
 from meshd.app.up.plan import Layout, host_of
 from meshd.app.up.project import STORE
 from meshd.net.address import Address
@@ -22,6 +23,12 @@ _LINE_ERASURE: Final = re.compile(r"(?:\r|\x1b\[[01]?G)\x1b\[0?K|\x1b\[2K")
 RESET: Final = "\x1b[0m"
 _CONFIGURATION_LOGGERS: Final = frozenset({"meshd.app.control.changes", "meshd.app.findings"})
 """They tell what has become of the user's files."""
+_WITHOUT_URL: Final = {
+    PortProtocol.HTTP2: "HTTP/2 only, as for gRPC",
+    PortProtocol.TLS: "TLS",
+    PortProtocol.TCP: "plain TCP",
+    PortProtocol.UNKNOWN: "no answer to HTTP yet",
+}
 _COMMON_FIELDS: Final = frozenset({"time", "level", "logger", "message", "configuration", "traceback"})
 
 
@@ -87,13 +94,21 @@ class OwnAddress(NamedTuple):
 
     address: Address
     is_exposed: bool
+    protocol: PortProtocol = PortProtocol.HTTP
+
+
+def own_address(record: Mapping[str, Any]) -> OwnAddress | None:
+    """The address that a line of a sidecar's JSON log announces."""
+    if LISTENS_FIELD not in record:
+        return None
+    return OwnAddress(Address.parse(record[LISTENS_FIELD]), record[EXPOSED_FIELD], PortProtocol(record[PROTOCOL_FIELD]))
 
 
 def address_line(service: str, own: OwnAddress, gateway_port: int) -> str:
     """The announcement of a process that listens."""
     port = own.address.port
-    if port in DATABASE_PORTS:
+    if own.protocol in _WITHOUT_URL:
         place = f"port {port}, open to the network" if own.is_exposed else str(own.address)
-        return f"{service} listens at {place} (a data store, outside the mesh)"
+        return f"{service} listens at {place} ({_WITHOUT_URL[own.protocol]}; this address bypasses the mesh)"
     direct = f"port {port} is open to the network, and" if own.is_exposed else f"address {own.address}"
     return f"{service} is at http://{host_of(service)}:{gateway_port}/ (its own {direct} bypasses the mesh)"

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 from typing import Final, TypeVar
 
@@ -23,7 +24,11 @@ from meshd.app.settings import (
     ServiceBind,
     SidecarSettings,
 )
-from meshd.app.up.project import RUNTIME_VARIABLE, read_project
+from meshd.app.up import checkouts
+from meshd.app.up.dotenv import Variables
+from meshd.app.up.files import read_variables
+from meshd.app.up.plan import COMMAND_SERVICE, mesh_variable
+from meshd.app.up.project import RUNTIME_VARIABLE, Project, read_project
 from meshd.control.discovery import LocalDescriptor
 from meshd.errors import UNREACHABLE, StartError
 from meshd.net.address import Address
@@ -63,16 +68,15 @@ def join_project(
 ) -> tuple[SidecarSettings, Application]:
     """The sidecar and the application of a ``meshd run``. Otherwise it is the same as ``with_project_defaults``."""
     project = read_project(runtime)
-    variables = {**project.variables, "MESH_GATEWAY_PORT": str(project.gateway_port), RUNTIME_VARIABLE: str(runtime)}
-    # With the user's own proxy, too, the URLs below must not go there.
-    variables |= no_proxy_variables({**os.environ, **variables})
-    if port := project.ports.get(settings.workload.service):
-        variables["PORT"] = str(_unless_in_use(port))
+    service = settings.workload.service
+    own = {RUNTIME_VARIABLE: str(runtime)}
+    if port := project.ports.get(service):
+        own["PORT"] = str(_unless_in_use(port))
     binds = {(bind.host, bind.port): bind for bind in settings.binds}
     urls = {}
-    for service in project.ports:
-        bind = ServiceBind(service, AUTO_PORT, Address(HOST, 0))
-        urls[url_variable(service)] = binds.setdefault((service, AUTO_PORT), bind)
+    for called in project.ports:
+        bind = ServiceBind(called, AUTO_PORT, Address(HOST, 0))
+        urls[mesh_variable(called, "URL")] = binds.setdefault((called, AUTO_PORT), bind)
     inbound = settings.inbound
     if settings.upstream is not None:
         inbound = _replace_default(inbound, _FREE_PORT)
@@ -82,12 +86,30 @@ def join_project(
         inbound=inbound,
         outbound=_replace_default(settings.outbound, _FREE_PORT),
     )
-    return settings, Application(tuple(command), variables, urls, stops_with_interrupt=True, mesh=runtime)
+    application = Application(
+        tuple(command),
+        lambda bound: application_variables(project, service, {**own, **bound}).values,
+        urls,
+        stops_with_interrupt=True,
+        mesh=runtime,
+        note_address=partial(checkouts.record_port, runtime=runtime, directory=project.directory, service=service),
+    )
+    return settings, application
 
 
-def url_variable(service: str) -> str:
-    """The variable with the URL of a service. Without the prefix, a service ``redis`` would replace ``REDIS_URL``."""
-    return f"MESH_{service.upper().replace('-', '_')}_URL"
+def application_variables(project: Project, service: str, own: Mapping[str, str]) -> Variables:
+    """The variables that a service gets beside those of the shell. ``own`` are those that only its sidecar knows.
+
+    Raises:
+        ConfigError: a ``.env`` file is unreadable.
+    """
+    variables = {mesh_variable(name, "PORT"): str(port) for name, port in project.ports.items()}
+    variables |= {"MESH_GATEWAY_PORT": str(project.gateway_port), **own}
+    from_files = read_variables(project, {**os.environ, **variables}, for_tests=service == COMMAND_SERVICE)
+    variables |= from_files.values
+    # With the user's own proxy, too, the URLs of the services must not go there.
+    variables |= no_proxy_variables({**os.environ, **variables})
+    return Variables(variables, from_files.notes)
 
 
 def _unless_in_use(port: int) -> int:

@@ -37,6 +37,7 @@ SHARED_MODULES: Final = (
     "meshd.agent.call_sender",
     "meshd.agent.parts",
     "meshd.app.proxy.certs.files",
+    "meshd.app.proxy.port_protocol",
     "meshd.app.proxy.run",
     "meshd.app.proxy.sources.control",
     "meshd.app.up.membership",
@@ -89,11 +90,18 @@ class Layout:
     console: Address
     notes: tuple[str, ...]
     """What the user must know about the variables."""
+    contested: Mapping[str, str] = attrs.field(factory=dict)
+    """The services that may need a port of another checkout, each with the error for that case. They start first."""
 
 
 def host_of(service: str) -> str:
     """The host of a service at the gateway. Browsers resolve it without DNS (RFC 6761)."""
     return f"{service}.localhost"
+
+
+def mesh_variable(service: str, suffix: str) -> str:
+    """A variable about a service. Without the prefix, a service ``redis`` would replace ``REDIS_URL``."""
+    return f"MESH_{service.upper().replace('-', '_')}_{suffix}"
 
 
 def select_entries(entries: Sequence[Entry], excluded: Sequence[str]) -> tuple[Entry, ...]:

@@ -11,7 +11,7 @@ from __future__ import annotations
 import contextlib
 import json
 import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -44,9 +44,12 @@ class Project:
     ports: Mapping[str, int]
     """The services, each with the value of its variable ``PORT``."""
     gateway_port: int
-    variables: Mapping[str, str] = attrs.field(repr=False)
-    """Those of the ``.env`` files. The launcher reads these only once, because one may be a pipe."""
     launcher_pid: int
+    directory: str = "."
+    env_files: Sequence[str] = ()
+    """Those of ``--env-file``."""
+    piped: Mapping[str, str] = attrs.field(factory=dict, repr=False)
+    """The texts of the ``.env`` files that can be read only once. Each start of an application reads the others."""
 
 
 def write_project(runtime: Path, project: Project) -> None:
@@ -56,7 +59,8 @@ def write_project(runtime: Path, project: Project) -> None:
 
 def read_project(runtime: Path) -> Project:
     """The description in the runtime directory of a mesh."""
-    return Project(**json.loads((runtime / FILE).read_bytes()))
+    stored = json.loads((runtime / FILE).read_bytes())
+    return Project(**{name: stored[name] for name in attrs.fields_dict(Project) if name in stored})
 
 
 def link_of(directory: Path, environ: Mapping[str, str]) -> Path:

@@ -4,7 +4,8 @@ import attrs
 import pytest
 import trio
 
-from meshd.app.proxy.auto_upstream import MAX_WAIT, AutoUpstream
+from meshd.app.proxy.auto_upstream import MAX_WAIT, AutoUpstream, Inspection
+from meshd.app.proxy.port_choice import PortProtocol
 from meshd.app.proxy.sources.plain import plain_snapshot
 from meshd.app.settings import AUTO_UPSTREAM
 from meshd.errors import ConnectionLost
@@ -24,6 +25,7 @@ class FakeApplication:
     searches: list[bool] = attrs.Factory(list)
     upstream: AutoUpstream = attrs.Factory(lambda: AutoUpstream(lambda _client, _server: False))
     running: trio.CancelScope = attrs.Factory(trio.CancelScope)
+    inspection: Inspection | None = None
 
     async def run(self):
         async def find(*, is_idle):
@@ -36,7 +38,7 @@ class FakeApplication:
 
         self.upstream.note_applied(SNAPSHOT)
         with self.running:
-            await self.upstream.follow(find, 0, apply)
+            await self.upstream.follow(find, 0, apply, self.inspection)
 
     async def listen_after(self, seconds, address):
         await trio.sleep(seconds)
@@ -101,3 +103,47 @@ async def test_the_wait_ends_when_the_application_exits(application, autojump_cl
 async def test_other_connections_do_not_wait(application, autojump_clock):
     with trio.fail_after(1), pytest.raises(ConnectionLost):
         await application.upstream.wrap_network(application.network).connect(OLD)
+
+
+@pytest.mark.parametrize(
+    ("protocols", "seconds", "chosen", "announced"),
+    [
+        ({OLD: "http", NEW: "http"}, 1, OLD, [OLD]),
+        ({OLD: "tcp", NEW: "http"}, 1, NEW, [NEW]),
+        ({OLD: "tls", NEW: "tcp"}, 1, OLD, [OLD]),
+        # A busy server keeps its requests, and is announced again with its protocol.
+        ({OLD: "http", NEW: "http"}, 20, OLD, [OLD, OLD]),
+    ],
+)
+async def test_the_port_that_speaks_http_gets_the_requests(
+    *, protocols, seconds, chosen, announced, nursery, autojump_clock
+):
+    asked, noted = [], []
+
+    async def find_protocol(address):
+        asked.append(address)
+        await trio.sleep(seconds)
+        return PortProtocol(protocols[address])
+
+    application = FakeApplication(inspection=Inspection(find_protocol, noted.append))
+    application.listeners += map(application.network.listen, protocols)
+    nursery.start_soon(application.run)
+    assert await application.connect() == chosen
+    await trio.sleep(100)
+    assert noted == announced
+    assert len(asked) == len(set(asked))
+
+
+async def test_requests_wait_for_the_http_port_although_another_one_stays_open(nursery, autojump_clock):
+    async def find_protocol(address):
+        return PortProtocol.HTTP if address == NEW else PortProtocol.TCP
+
+    application = FakeApplication(inspection=Inspection(find_protocol, lambda _: None))
+    nursery.start_soon(application.run)
+    await application.listen_after(0, OLD)
+    for _ in range(2):
+        nursery.start_soon(application.listen_after, 5, NEW)
+        if len(application.moves) < 2:
+            await trio.sleep(10)
+        assert await application.connect() == NEW
+        application.listeners.pop().close()

@@ -1,12 +1,15 @@
 """A Procfile and a .env file give the same result however they are saved, or an error with its line."""
 
+import os
 import re
+import threading
 from pathlib import Path
 
 import pytest
 
-from meshd.app.up.files import MAX_FILE_SIZE, check_store, find_env_files, find_procfile, read_procfile, read_variables
+from meshd.app.up.files import MAX_FILE_SIZE, check_store, find_procfile, read_pipes, read_procfile, read_variables
 from meshd.app.up.procfile import Entry
+from meshd.app.up.project import Project
 from meshd.config.documents.directory import DirectoryStore
 from meshd.config.yaml.loader import Loader
 from meshd.errors import ConfigError, StartError
@@ -77,6 +80,10 @@ def test_the_procfile_for_development_comes_first():
     assert saved("Procfile.dev", b"") == find_procfile()
 
 
+def variables_of(*named: str):
+    return read_variables(Project({}, 0, 0, env_files=named, piped=read_pipes(named, lambda _: None)), {})
+
+
 @pytest.mark.parametrize("save", SAVED.values(), ids=SAVED)
 def test_variables(save):
     text = r"""PLAIN=old
@@ -92,7 +99,9 @@ KEY="first
 second"
 JSON={"a": "b"}
 """
-    assert read_variables([saved("first", b"URL=old"), saved(".env", save(text))]) == {
+    saved("first", b"URL=old")
+    saved(".env", save(text))
+    assert variables_of("first", ".env").values == {
         "PLAIN": "two words",
         "EMPTY": "",
         "COMMENTED": "",
@@ -104,16 +113,20 @@ JSON={"a": "b"}
     }
 
 
-@pytest.mark.parametrize("line", [b"a secret", b'B="secret\nC=1', b"B='a'secret", b"=secret"])
-def test_an_invalid_variable_is_not_quoted(line):
-    with pytest.raises(ConfigError, match=r"^\.env:3: ") as caught:
-        read_variables([saved(".env", b'A="1\n2"\n' + line)])
-    assert "secret" not in str(caught.value)
-
-
-def test_a_python_environment_is_no_env_file():
+def test_a_python_environment_is_no_env_file_but_a_named_file_must_exist():
     Path(".env").mkdir()
-    assert find_env_files() == ()
+    assert variables_of().values == {}
+    with pytest.raises(ConfigError, match=r"^\.env\.ci: the file is unreadable"):
+        variables_of(".env.ci")
+
+
+def test_a_pipe_is_read_once_and_other_files_each_time():
+    os.mkfifo(".env")
+    writer = threading.Thread(target=saved, args=(".env", b"TOKEN=secret"), daemon=True)
+    writer.start()
+    project = Project({}, 0, 0, piped=read_pipes((), lambda _: None))
+    saved(".env.local", b"LATER=1")
+    assert read_variables(project, {}).values == {"TOKEN": "secret", "LATER": "1"}
 
 
 def test_a_missing_store_is_empty_but_a_link_without_a_target_is_not():

@@ -2,6 +2,7 @@
 
 import pytest
 
+from meshd.app.proxy.port_choice import PortProtocol
 from meshd.app.up.lines import OwnAddress, address_line, clean_line, format_record, is_notable, variable_notes
 from meshd.net.address import Address
 
@@ -30,16 +31,20 @@ def test_only_problems_and_changes_of_the_configuration_are_shown():
 
 
 @pytest.mark.parametrize(
-    ("port", "is_exposed", "text"),
+    ("protocol", "is_exposed", "text"),
     [
-        (8000, False, "db is at http://db.localhost:15080/ (its own address [::1]:8000 bypasses"),
-        (8000, True, "(its own port 8000 is open to the network, and bypasses"),
-        (5432, False, "db listens at [::1]:5432 (a data store"),
-        (5432, True, "db listens at port 5432, open to the network (a data store"),
+        ("http", False, "db is at http://db.localhost:15080/ (its own address [::1]:8000 bypasses"),
+        ("http", True, "(its own port 8000 is open to the network, and bypasses"),
+        ("tcp", False, "db listens at [::1]:8000 (plain TCP"),
+        ("tls", True, "db listens at port 8000, open to the network (TLS"),
+        ("http2", False, "gRPC"),
+        ("unknown", False, "no answer"),
     ],
 )
-def test_the_address_of_a_process(port, is_exposed, text):
-    assert text in address_line("db", OwnAddress(Address("::1", port), is_exposed), 15080)
+def test_the_address_of_a_process(protocol, is_exposed, text):
+    line = address_line("db", OwnAddress(Address("::1", 8000), is_exposed, PortProtocol(protocol)), 15080)
+    assert text in line
+    assert ("http://" in line) == (protocol == "http")
 
 
 def test_only_the_users_own_port_gets_a_note():
