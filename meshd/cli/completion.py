@@ -15,7 +15,7 @@ from typing import Annotated, Any, Final
 import typer
 
 from meshd.cli.classes import first_sentence
-from meshd.cli.options import parsers
+from meshd.cli.options.choices import choice
 from meshd.errors import MeshdError
 
 BASH: Final = """\
@@ -62,9 +62,7 @@ _CHOICE: Final = re.compile(r"[A-Z]?[a-z0-9_-]+(\|[A-Z]?[a-z0-9_-]+)+")
 def completion(
     wanted: Annotated[
         str,
-        typer.Argument(
-            metavar="bash|zsh|fish", parser=partial(parsers.choice, choices=tuple(SCRIPTS)), help="The shell."
-        ),
+        typer.Argument(metavar="bash|zsh|fish", parser=partial(choice, choices=tuple(SCRIPTS)), help="The shell."),
     ],
     words: Annotated[
         list[str] | None,

@@ -12,7 +12,7 @@ from typing import Annotated, Any, TextIO
 
 import typer
 
-from meshd.cli.options.parsers import choice
+from meshd.cli.options.choices import choice
 from meshd.text import mask_unprintable, wrap_text
 
 FORMATS = ("table", "json", "yaml")

@@ -24,12 +24,12 @@ def version(
     The configuration format shows which settings a proxy supports. The internals are the private parts of Python and
     of libraries that meshd uses; MESHD_NO_INTERNALS=1 turns them off.
     """
-    from meshd.app.process.versions import libraries_line, library_versions, program_version
-    from meshd.protocol.snapshot.formats import FORMAT
-
     if short:
         print(__version__)
         return
+    from meshd.app.process.versions import libraries_line, library_versions, program_version
+    from meshd.protocol.snapshot.formats import FORMAT
+
     problem = FINDER.problem()
     commit = find_commit(Path(__file__).parents[2])
     internals = probe_all()

@@ -83,3 +83,7 @@ def module_of(command: str) -> str:
 def test_a_small_command_imports_no_large_package(command: str) -> None:
     chains = chains_from(module_of(command))
     assert [chains[each] for each in LARGE if each in chains and each not in NEEDED.get(command, ())] == []
+
+
+def test_the_version_needs_no_settings_of_a_proxy() -> None:
+    assert chains_from(module_of("version")).get("meshd.app.settings") is None

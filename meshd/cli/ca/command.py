@@ -8,7 +8,7 @@ from typing import Annotated, Any
 import typer
 
 from meshd.cli.clock import format_time
-from meshd.cli.options.parsers import choice
+from meshd.cli.options.choices import choice
 from meshd.cli.options.state import StateOption
 from meshd.cli.output import OutputOption, emit_data, print_message, table, terminal_width
 

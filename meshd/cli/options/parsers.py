@@ -16,6 +16,7 @@ from meshd.app.limits import Setting
 from meshd.app.limits import parse as parse_limit
 from meshd.app.process.resources import AUTO
 from meshd.app.settings import ListenAddress, PortMap, ServiceBind
+from meshd.cli.options.choices import choice
 from meshd.disk import bounded
 from meshd.errors import ConfigError
 from meshd.net.address import Address, is_ip_literal
@@ -181,13 +182,6 @@ def limits_with_variable(
     if source is None or source.name != "COMMANDLINE":
         return value
     return [*(limit(each) for each in param.value_from_envvar(ctx) or ()), *(value or ())]
-
-
-def choice(text: str, choices: tuple[str, ...]) -> str:
-    """Parse one of a few words."""
-    if text not in choices:
-        raise typer.BadParameter(f"{text!r} is not valid: expected {', '.join(choices)}")
-    return text
 
 
 def trust_domain(text: str) -> str:
