@@ -112,7 +112,7 @@ def test_no_line_runs_for_each_pair_of_resources(question: str, shape: str, tmp_
     few, many = (lines_of(question, shape, each, tmp_path) for each in (size, 2 * size))
     faster = [f"{file}:{line}" for (file, line), count in many.items() if count > max(3 * few[file, line], 2 * size**2)]
     # A proxy, too, compares a request with the routes in their order.
-    faster = [each for each in faster if not re.search(r"http/router.py|snapshot/addresses.py", each)]
+    faster = [each for each in faster if not re.search(r"http/router.py", each)]
     assert not faster, "\n".join(faster)
 
 

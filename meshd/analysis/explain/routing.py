@@ -26,6 +26,7 @@ from meshd.analysis.explain.decision import (
     Verdict,
 )
 from meshd.analysis.explain.request import Call, Protocol, Tls
+from meshd.caches import put_or_reset
 from meshd.errors import ProtocolError
 from meshd.net.abc import TlsInfo
 from meshd.net.address import Address
@@ -194,8 +195,8 @@ def find_listener(snapshot: Snapshot, direction: Direction, call: Call) -> Liste
         return next((each for each in snapshot.listeners if each.name == VIRTUAL_INBOUND), None)
     listeners = snapshot.listeners
     if call.address:
-        virtual = virtual_addresses(snapshot.clusters) if call.address.startswith(VIRTUAL_PREFIX) else {}
-        of_service = service_listeners_by_address(listeners, virtual).get((canonical_ip(call.address), call.port))
+        by_address = _service_listeners(snapshot, with_virtual=call.address.startswith(VIRTUAL_PREFIX))
+        of_service = by_address.get((canonical_ip(call.address), call.port))
     else:
         name = service_listener(call.service, call.port)
         of_service = next((each for each in listeners if each.name == name), None)
@@ -204,6 +205,23 @@ def find_listener(snapshot: Snapshot, direction: Direction, call: Call) -> Liste
     if of_service is None or (shared and _target(snapshot, shared, call) == _target(snapshot, of_service, call)):
         return shared
     return select_listener(listeners, call.address, call.port, of_service)
+
+
+_ListenersByAddress = dict[tuple[str, int], Listener]
+_SERVICE_LISTENERS: Final[dict[tuple[int, int, bool], tuple[object, _ListenersByAddress]]] = {}
+"""Each value keeps the listeners and clusters alive, whose IDs are the key."""
+_MAX_INDEXED_SNAPSHOTS: Final = 4
+"""A comparison sends each call through a sidecar and a gateway, before and after a change."""
+
+
+def _service_listeners(snapshot: Snapshot, *, with_virtual: bool) -> _ListenersByAddress:
+    parts = (snapshot.listeners, snapshot.clusters)
+    key = (id(snapshot.listeners), id(snapshot.clusters), with_virtual)
+    if (cached := _SERVICE_LISTENERS.get(key)) is None:
+        virtual = virtual_addresses(snapshot.clusters) if with_virtual else {}
+        by_address = service_listeners_by_address(snapshot.listeners, virtual)
+        cached = put_or_reset(_SERVICE_LISTENERS, key, (parts, by_address), _MAX_INDEXED_SNAPSHOTS)
+    return cached[1]
 
 
 def _target(snapshot: Snapshot, listener: Listener, call: Call) -> TcpProxy | str | None:

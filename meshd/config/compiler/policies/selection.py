@@ -54,7 +54,9 @@ def policies_for_workload(
 ) -> Iterator[NamedResource[Policy]]:
     """The policies for a workload, those of the root namespace first, then by name."""
     workload_labels = dict(labels)
-    for policy in sorted(policies, key=lambda each: (each.namespace != root_namespace, each.namespace, each.name)):
+    namespaces = (namespace, root_namespace, replaced_namespace(namespace, workload_labels))
+    nearby = [policy for policy in policies if policy.namespace in namespaces]
+    for policy in sorted(nearby, key=lambda each: (each.namespace != root_namespace, each.namespace, each.name)):
         if applies_to(policy, namespace, workload_labels, root_namespace):
             yield policy
 
