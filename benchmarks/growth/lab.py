@@ -96,7 +96,7 @@ class Lab(contextlib.ExitStack):
         if row.text in PROCESSES:
             return Result(self._starts[row.text])
         for command in row.before:
-            if problem := self._command(Row(command)).problem:
+            if problem := self._prepare(command):
                 return Result(Cost(problem=f"{command}: {problem}"))
         run = partial(self._request if row.text.startswith("/") else self._command, row)
         first = run() if row.is_local else self._with_control(run)
@@ -106,8 +106,15 @@ class Lab(contextlib.ExitStack):
             own = 2 * max(len(self.values["route"]), again.output)
             again = attrs.evolve(again, parsed=max(0, again.parsed - own))
         for command in row.after:
-            self._command(Row(command))
+            self._prepare(command)
         return Result(first, again)
+
+    def _prepare(self, command: str) -> str:
+        """Run a command that is not timed. Return how it failed."""
+        if not command.startswith("!"):
+            return self._command(Row(command)).problem
+        subprocess.run(("sh", "-c", self._expand(command[1:])), cwd=self._folder, check=True)
+        return ""
 
     @cached_property
     def values(self) -> dict[str, str]:
@@ -151,6 +158,10 @@ class Lab(contextlib.ExitStack):
         }
         for name, flags in proxies.items():
             self._starts[name] = self._with_control(partial(self._start_proxy, name, *flags, *servers))
+        # The first analysis of the running mesh belongs to the start. A timer would run it during some other row.
+        analysis = self._with_control(partial(self._command, Row("analyze")))
+        seconds = self._starts["control"].control + analysis.control
+        self._starts["control"] = attrs.evolve(self._starts["control"], control=seconds)
 
     def _start_proxy(self, name: str, *flags: str) -> Cost:
         pid = self._start((*MESHD, name, *flags), name, lambda log: b" ready pid=" in log.read_bytes())

@@ -30,7 +30,7 @@ class Row:
     body: object = None
     """The JSON of a POST request."""
     before: tuple[str, ...] = ()
-    """Commands that prepare it. They are not timed, and neither are those that clean up."""
+    """Commands that prepare it. They are not timed, and neither are those that clean up. "!" starts a shell command."""
     after: tuple[str, ...] = ()
     codes: tuple[int, ...] = (0,)
     """The expected exit codes, or statuses."""
@@ -78,6 +78,20 @@ PUBLISH, UNPUBLISH = "publish $name.$namespace shop.localhost --no-cert", "unpub
 BAN, UNBAN = "cert ban default/probe", "cert unban default/probe"
 ADD_OPERATOR, REMOVE_OPERATOR = "operator add anna --role viewer", "operator remove anna"
 BACKUP = "backup $unique.tar.gz --store store --state state"
+FIRST, LAST = "apply -f first-on-port.yaml", "delete -f first-on-port.yaml"
+# The control plane remembers a release, so each row has its own service.
+RELEASE = (
+    "!mkdir $unique && for f in release candidate; do sed s/shop/$unique/g $$f.yaml > $unique/$$f.yaml; done",
+    *(step for name in ("release", "candidate") for step in (f"apply -f $unique/{name}.yaml", "!sleep 2")),
+)
+START, ABORT, END_RELEASE = "rollout start $unique", "rollout abort $unique", "delete -f $unique"
+RUN = "run --service once --upstream :9 --inbound 127.0.0.1:0 --outbound 127.0.0.1:0 --admin 127.0.0.1:0"
+RUN += " --health off --stats off -- true"
+LOSE_DIRECTORY = (
+    "!mkdir linked && cp new.yaml linked && ln -s ../linked store/linked",
+    "wait",
+    "!rm -r linked && sleep 10",
+)
 ROUTE = {"name": "route.yaml", "text": "$route"}
 CALL = {"method": "GET", "url": "http://$host:8080/api/part-1", "from": "$namespace/$name"}
 EXPLAIN = f"explain GET {CALL['url']} --from {CALL['from']}"
@@ -164,43 +178,49 @@ ROWS = (
     change(REMOVE_OPERATOR, before=(ADD_OPERATOR,)),
     change(CREATE, after=(DELETE,)),
     change(DELETE, before=(CREATE,)),
+    # The first service on port 80 gives a sidecar all hosts of VirtualServices, and the last one takes them away.
+    Row(FIRST, after=(LAST,)),
+    Row(LAST, before=(FIRST,)),
+    change("apply -f route.yaml --guard 10s", codes=(0, 1, 4), after=("rollback",)),
+    change("propose enforce", before=("apply -f dry-run.yaml",), after=("delete -f dry-run.yaml",)),
+    change(START, before=RELEASE, after=(END_RELEASE,)),
+    change("rollout promote $unique", before=(*RELEASE, START), after=(END_RELEASE,)),
+    change(ABORT, before=(*RELEASE, START), after=(END_RELEASE,)),
+    change("rollout retry $unique", before=(*RELEASE, START, ABORT), after=(END_RELEASE,)),
+    Row(RUN),
+    change("forget once", before=(RUN,)),
+    change("accept-loss files", before=LOSE_DIRECTORY, after=("!rm store/linked",)),
     change("rollback", before=(CREATE,)),
     attrs.evolve(page("/debug/rollback", {"dry_run": True}), before=(CREATE,), after=(DELETE,)),
     change(PUBLISH, after=(UNPUBLISH,)),
     change(UNPUBLISH, before=(PUBLISH,)),
     Row("reload $pid"),
     Row("apply -f all-new.yaml", after=("delete -f all-new.yaml",)),
+    change("ca rotate prepare"),
     # A ban disturbs the sidecar, so it comes last.
     change(BAN, after=(UNBAN,)),
     change(UNBAN, before=(BAN,)),
 )
 
-_NEEDS_RELEASE = "needs a release in progress, with running applications"
 _NEEDS_ROOT = "needs root, and reads no configuration"
-_NEEDS_SHARED_STORE = "needs etcd or Kubernetes"
-_RUNS_SIDECAR = "starts a sidecar, which has its own row"
+_NEEDS_SHARED_STORE = "copies keys and credentials to or from etcd or Kubernetes, and no resources"
 _NO_MESH_INPUT = "exchanges one credential or certificate with another machine or the node agent"
 
 NOT_TIMED: Mapping[str, str] = {
     "demo": "runs a fixed example",
     "up": "grows with the processes of a Procfile, which are not services of a generated mesh",
-    "run": _RUNS_SIDECAR,
     "join": "installs systemd units",
     "agent": "needs Docker or attested workloads: see benchmarks.idle_agent",
-    "accept-loss": "needs a store that has lost its resources",
-    "/debug/accept-loss": "needs a store that has lost its resources",
-    "/debug/guard": "waits for the traffic after `apply --guard`",
+    "/debug/accept-loss": "`accept-loss` sends the same request",
+    "/debug/guard": "`apply --guard` sends the same request",
     "/debug/requests": "needs an editor's credential; `tap` sends the same request",
-    "forget": "needs a proxy that has been missing for minutes",
-    "propose enforce": "needs dry-run policies with recorded decisions; its change is that of `apply`",
     "notify test": "posts one fixed message to a webhook",
     "create-remote-secret": "needs the credential of a Kubernetes cluster",
-    "ca rotate": "changes the CA of the other rows, and grows with running proxies: see benchmarks.fleet",
-    "cert retry": "needs an ACME server",
+    "cert retry": "asks an ACME server for one certificate",
     "cert local-ca": "needs a site with a certificate for a local name, and prints one file",
     **dict.fromkeys(("login", "logout", "cert fetch", "cert explain"), _NO_MESH_INPUT),
     **{f"capture {name}": _NEEDS_ROOT for name in ("install", "node", "wait", "remove")},
-    **{f"rollout {name}": _NEEDS_RELEASE for name in ("deploy", "start", "promote", "abort", "retry")},
+    "rollout deploy": "needs Docker; its work in the control plane is that of `rollout start` and `rollout status`",
     **{f"state {name}": _NEEDS_SHARED_STORE for name in ("load", "save", "mirror")},
 }
 

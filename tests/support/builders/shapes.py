@@ -180,6 +180,8 @@ class Inputs:
         route = self.resources(self.target)[1]
         (folder / "route.yaml").write_text(route.replace("5s", "6s"))
         (folder / "new.yaml").write_text(self.new_entry(0))
+        (folder / "first-on-port.yaml").write_text(self.new_entry(0, port=80))
+        self._write_release(folder)
         (folder / "all-new.yaml").write_text("---\n".join(map(self.new_entry, range(1, self.size + 1))))
         deployments = (self.resources(number)[4] for number in range(self.services))
         (folder / "deployments.yaml").write_text("---\n".join(deployments))
@@ -188,6 +190,23 @@ class Inputs:
         (folder / "cases.yaml").write_text(json.dumps(self._mesh_test()))
         (folder / "access.log").write_text("".join(self._access_log()))
         self._write_records(folder)
+
+    def _write_release(self, folder: Path) -> None:
+        """A service with a Rollout, its next version, and a policy in dry run."""
+
+        def instance(version: int) -> str:
+            spec = {"address": f"127.2.1.{version}", "labels": {"app": "shop", "version": f"v{version}"}}
+            return resource(ISTIO, "WorkloadEntry", f"shop-v{version}", "default", spec)
+
+        ports = [{"name": "http", "port": 8080}]
+        service = resource("v1", "Service", "shop", "default", {"selector": {"app": "shop"}, "ports": ports})
+        rollout = resource("meshd.dev/v1", "Rollout", "shop", "default", {"service": "shop", "manualStart": True})
+        (folder / "release.yaml").write_text("---\n".join((service, rollout, instance(1))))
+        (folder / "candidate.yaml").write_text(instance(2))
+        spec = {"selector": {"matchLabels": {"app": "probe"}}, "rules": [{}]}
+        policy = resource("security.istio.io/v1", "AuthorizationPolicy", "proposed", "default", spec)
+        annotations = json.dumps({"istio.io/dry-run": "true", "meshd.dev/proposed": "true"})
+        (folder / "dry-run.yaml").write_text(policy.replace("\nspec:", f"\n  annotations: {annotations}\nspec:"))
 
     def _write_store(self, store: Path) -> None:
         numbers = list(range(self.services))
@@ -212,9 +231,9 @@ class Inputs:
             server = {"port": {"number": 80, "name": "http", "protocol": "HTTP"}, "hosts": ["*"]}
             yield resource(ISTIO, "Gateway", "public", "istio-system", {"selector": selector, "servers": [server]})
 
-    def new_entry(self, number: int) -> str:
+    def new_entry(self, number: int, port: int = 8080) -> str:
         """A resource that the store does not have."""
-        ports = [{"number": 80, "name": "http", "protocol": "HTTP"}]
+        ports = [{"number": port, "name": "http", "protocol": "HTTP"}]
         spec = {"hosts": [f"new{number}.example"], "resolution": "STATIC", "ports": ports}
         return resource(
             ISTIO, "ServiceEntry", f"new{number}", "default", spec | {"endpoints": [{"address": "127.2.0.1"}]}
