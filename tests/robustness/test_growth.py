@@ -125,7 +125,7 @@ def test_the_first_question_about_one_resource_does_little_for_the_others(questi
 
 def test_a_new_site_checks_no_policies_of_other_namespaces(tmp_path: Path) -> None:
     few, many = (lines_of("site", "many-namespaces", size, tmp_path) for size in (3, 13))
-    checks = ("analyzers/meshd/authz_values.py", "protections/gaps.py", "protections/rules.py")
+    checks = ("analyzers/meshd/authz_values.py", "protections/gaps.py", "protections/rules.py", "analyzers/typos.py")
     assert any(file.endswith(checks) for file, _ in many)
     assert not [(file, line) for file, line in many - few if file.endswith(checks)]
 

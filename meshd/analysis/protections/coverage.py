@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Collection, Hashable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from enum import Enum, auto
-from functools import cached_property
+from functools import cached_property, lru_cache
 from itertools import product
 from typing import Any, TypeAlias
 
@@ -280,7 +280,7 @@ class Coverage:
         """The known identities, without their trust domain."""
         pairs = {(scope.namespace, scope.service_account) for scope in self.config.proxies}
         pairs.update((each.namespace, account_of(each)) for each in self.config.pods.everything if each.document)
-        return Names(f"ns/{namespace}/sa/{account}" for namespace, account in pairs if account)
+        return _account_names(frozenset(pairs))
 
     @cached_property
     def published_hosts(self) -> set[str]:
@@ -418,6 +418,12 @@ class _LabelSets:
     def has(self, selector: Collection[Label]) -> bool:
         groups = [self._by_label.get(label, []) for label in selector]
         return bool(groups) and any(labels.issuperset(selector) for labels in min(groups, key=len))
+
+
+@lru_cache(maxsize=1)
+def _account_names(pairs: frozenset[tuple[str, str]]) -> Names:
+    """Their index of typos is expensive, and most changes leave the accounts as they are."""
+    return Names(f"ns/{namespace}/sa/{account}" for namespace, account in pairs if account)
 
 
 def is_default_gateway(proxy: KnownProxy) -> bool:

@@ -9,7 +9,7 @@ import attrs
 
 from meshd.config.extensions.registry import ACCESS_KINDS
 from meshd.config.kinds.fields import UntypedResource
-from meshd.config.kinds.registry import CORE, EXTENSIONS, NETWORKING, SECURITY, is_attached_kind
+from meshd.config.kinds.registry import APPS, CORE, EXTENSIONS, NETWORKING, SECURITY, is_attached_kind
 from meshd.config.model.unsupported import envoy_filters, policies
 from meshd.config.model.unsupported.parts import (
     Selection,
@@ -84,7 +84,8 @@ def find_refusals(
     found: list[tuple[Document, UnsupportedPart]] = []
     unreported: list[TrafficRefusal] = []
     exemptions: dict[str, list[Selection]] = {}
-    for document in documents:
+    # A store may have thousands of Deployments, and they protect nothing.
+    for document in (each for each in documents if each.key.group != APPS):
         is_filter = (document.key.group, document.kind) == ENVOY_FILTER
         if not accepts_unenforced(document):
             unsupported = (envoy_filters.protecting_patches if is_filter else unsupported_parts)(document, targets)
