@@ -110,6 +110,8 @@ class Agent:
             shared=deps.shared_parts,
         )
         self.call_reports = CallReportSender(deps.rng, callbacks.calls, self._save_compared_names)
+        self.credential_headers: ReportHeaders = ()
+        """For each registration and poll, if the certificate alone does not entitle the proxy to them."""
         self._registration = config.registration
         self._is_starting = False
         self._ignored_reason = ""
@@ -373,7 +375,7 @@ class Agent:
         headers = self._callbacks.report_headers(self.status)
         if problem := self._link_problem():
             headers += ((LINK_PROBLEM_HEADER, header_text(problem)),)
-        return headers
+        return headers + self.credential_headers
 
     def _link_problem(self) -> str:
         """Why the proxy may lack its newest configuration; "" if no reason is known."""

@@ -38,6 +38,9 @@ SHARED_EVENTS = frozenset(
         "service_forgotten",
         "request_recalled",
         "requests_watched",
+        "intercept_started",
+        "intercept_ended",
+        "intercept_refused",
     }
 )
 """The events that all control planes need, and that do not change the shared state."""

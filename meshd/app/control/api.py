@@ -31,6 +31,7 @@ from meshd.control.api.operator.whole_mesh import WholeMesh
 from meshd.control.api.server import ControlApi
 from meshd.control.ca.issuer import ControlIdentity
 from meshd.control.health.checker import Health
+from meshd.control.intercepts.api import Intercepts
 from meshd.control.peers.client import PeerClient
 from meshd.control.peers.exchange import PeerExchange
 from meshd.control.sources.sidecars.workloads import refusal_of
@@ -63,6 +64,15 @@ def create_context(
     # The control plane itself is an operator, too.
     admins = frozenset({f"spiffe://{ca.authority.trust_domain}{CONTROL_PATH}"})
     operators = OperatorStore(state.directory / OPERATORS_DIRECTORY, deps.wall_clock)
+    operator_access = OperatorAuthenticator(operators, ca.issuer.is_local, admins)
+    intercepts = Intercepts(
+        access=operator_access,
+        audit=state.audit,
+        publisher=publisher,
+        nodes=registry.nodes,
+        inventory=registry.inventory,
+    )
+    startup.add_jobs(intercepts.run)
     answers = startup.metrics.counter("meshd_control_requests_total", "Number of API requests.", ("endpoint", "status"))
     return ApiContext(
         wall_clock=deps.wall_clock,
@@ -77,7 +87,7 @@ def create_context(
         authority=ca.authority,
         issuer=ca.issuer,
         tokens=ca.tokens,
-        access=OperatorAuthenticator(operators, ca.issuer.is_local, admins),
+        access=operator_access,
         review=create_account_reviewer(settings, deps, pipeline.remotes),
         routes={**ca.joining.routes, **ca.published.routes},
         nodes=registry.nodes,
@@ -96,6 +106,7 @@ def create_context(
         ordered=health.orders,
         rollouts=watchers.rollouts,
         inventory=registry.inventory,
+        intercepts=intercepts,
         activity=watchers.activity,
         explainer=watchers.explainer,
         calls=watchers.calls,

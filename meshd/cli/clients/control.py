@@ -112,9 +112,14 @@ def resolve_control_plane(control: str, *, fallback_hint: str, limits: Limits = 
     if control.startswith("http://"):
         address = Address.parse(urlsplit(control).netloc, default_host="127.0.0.1")
         return Service(f"the control plane's console at {address}", f"http://{address}/debug/", limits=limits)
+    return api_service(require_access(control, fallback_hint=fallback_hint), limits)
+
+
+def require_access(control: str, *, fallback_hint: str) -> Access:
+    """The credential for the API of a control plane. Parameters and errors as for ``resolve_control_plane``."""
     access = _named_access(control) if control else _default_access()
     if access is not None:
-        return api_service(access, limits)
+        return access
     if control:
         _check_listening(control)
     elif (place := find_project(os.environ)) is not None:

@@ -25,6 +25,7 @@ from meshd.config.compiler.excerpts import separate_excerpt
 from meshd.config.compiler.gateway import compile_tunnel_clusters
 from meshd.config.compiler.gateway_updates import compiled_gateway
 from meshd.config.compiler.inbound import InboundPolicies, SnapshotPart, compile_inbound, compile_served_ports
+from meshd.config.compiler.intercepts import compile_developer_inbound, with_intercepts
 from meshd.config.compiler.localhost import with_local_sites
 from meshd.config.compiler.outbound import compile_outbound, secrets_of, special_clusters, with_reasons
 from meshd.config.compiler.passwords import with_route_passwords
@@ -174,9 +175,24 @@ def compile_halves(mesh: Mesh, scope: ProxyAttributes, flow: MeshDataflow) -> tu
     """
     flow.advance_to(mesh)
     try:
-        return flow.call(_with_tunnels, flow.mesh, scope, flow) if scope.tunnel else _compile_halves(scope, flow)
+        if mesh.intercepts or scope.intercept:
+            return flow.call(_with_intercepts, flow.mesh, scope, flow)
+        return _compile_with_tunnels(scope, flow)
     finally:
         flow.usage = Usage()
+
+
+def _with_intercepts(
+    mesh: Mesh, scope: ProxyAttributes, flow: MeshDataflow
+) -> tuple[SnapshotHalf, SnapshotHalf | None]:
+    """This is separate from ``_compile_own_part``, so that a new intercept does not compile the other parts again."""
+    half, shared = _compile_with_tunnels(scope, flow)
+    view = ProxyView(mesh, with_workload_group_labels(scope, mesh.workload_groups), flow)
+    return with_intercepts(half, view), shared
+
+
+def _compile_with_tunnels(scope: ProxyAttributes, flow: MeshDataflow) -> tuple[SnapshotHalf, SnapshotHalf | None]:
+    return flow.call(_with_tunnels, flow.mesh, scope, flow) if scope.tunnel else _compile_halves(scope, flow)
 
 
 def _with_tunnels(mesh: Mesh, scope: ProxyAttributes, flow: MeshDataflow) -> tuple[SnapshotHalf, SnapshotHalf | None]:
@@ -366,14 +382,17 @@ def compile_inbound_policies(view: ProxyView) -> tuple[InboundPolicies, Compiled
 
 
 def _compile_sidecar(view: ProxyView) -> Snapshot:
-    inbound_policies, authorizers = compile_inbound_policies(view)
-    inbound = compile_inbound(view, inbound_policies, view.own_sidecar)
+    if view.scope.intercept:
+        inbound, authorizers = compile_developer_inbound(view), CompiledAuthorizers()
+    else:
+        inbound_policies, authorizers = compile_inbound_policies(view)
+        inbound = compile_inbound(view, inbound_policies, view.own_sidecar)
     policy = policy_of(view.config, view.own_sidecar)
     inbound = attrs.evolve(inbound, listeners=bindable_listeners(inbound.listeners))
     snapshot = _assemble(view, inbound, authorizers, special_clusters(policy, view.client.tls_defaults))
     snapshot = _with_unready_reason(snapshot, view)
     probe = probe_of(view.scope, view.mesh.workload_groups, view.config.defaultConfig.readinessProbe)
-    return snapshot if probe is None else attrs.evolve(snapshot, probe=probe)
+    return snapshot if probe is None or view.scope.intercept else attrs.evolve(snapshot, probe=probe)
 
 
 def _with_unready_reason(snapshot: Snapshot, view: ProxyView) -> Snapshot:

@@ -94,7 +94,13 @@ from meshd.config.model.replacement import (
 )
 from meshd.config.model.resource import NamedResource
 from meshd.config.model.routing.rules import DestinationRules, destinations_by_host
-from meshd.config.model.routing.scope import AMBIENT_SIDECAR, DEFAULT_EGRESS, SidecarScope, sidecar_of
+from meshd.config.model.routing.scope import (
+    AMBIENT_SIDECAR,
+    DEFAULT_EGRESS,
+    INTERCEPT_SIDECAR,
+    SidecarScope,
+    sidecar_of,
+)
 from meshd.config.model.settings import settings_for
 from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup, Zones
 from meshd.protocol.snapshot.listener import HttpManager
@@ -203,6 +209,7 @@ def without_unused_properties(scope: ProxyAttributes, used: SelectingFields) -> 
         ambient=scope.ambient,
         dns=scope.dns,
         envoy=scope.envoy,
+        intercept=scope.intercept,
     )
 
 
@@ -281,6 +288,8 @@ class ProxyView:
     @cached_property
     def own_sidecar(self) -> NamedResource[Sidecar] | None:
         """The Sidecar for the proxy, if any."""
+        if self.scope.intercept:
+            return attrs.evolve(INTERCEPT_SIDECAR, namespace=self.scope.namespace)
         if self.scope.ambient:
             return AMBIENT_SIDECAR
         return sidecar_of(self.mesh, self.scope.namespace, self.scope.labels)

@@ -73,6 +73,8 @@ class ProxyAttributes:
     """Whether it has ``--upstream``, and so forwards the connections to its own port to the application."""
     tunnel: bool = False
     """Whether it is a sidecar with a tunnel, or a gateway that takes tunnels."""
+    intercept: bool = False
+    """Whether it is the sidecar of a ``meshd intercept``."""
 
     @property
     def identity(self) -> str:

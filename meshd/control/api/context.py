@@ -27,6 +27,7 @@ from meshd.control.graph.calls import RecordedCallsApi
 from meshd.control.health.checker import Health
 from meshd.control.health.notifications.notifier import Notifier
 from meshd.control.instances.inventory import Inventory
+from meshd.control.intercepts.api import Intercepts
 from meshd.control.peers.table import Peers
 from meshd.control.publisher import Publisher
 from meshd.control.quotas.counters import SharedQuotas
@@ -116,6 +117,7 @@ class ApiContext:
     """The routes by which machines join, and other trust domains get the roots."""
     nodes: Nodes
     inventory: Inventory
+    intercepts: Intercepts
     refusal: Callable[[Workload], str]
     """Returns why a registering workload cannot be an endpoint of the services that select it, "" if it can."""
     services: ServiceMemory

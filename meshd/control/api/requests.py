@@ -67,6 +67,8 @@ class Caller:
     """The client certificate and its authorities in DER, the root last."""
     registered: bool = attrs.field(default=False, kw_only=True)
     """Whether ``node`` is a registered proxy of this identity."""
+    intercepting: str = attrs.field(default="", kw_only=True)
+    """The operator who may have ``account`` for an intercept."""
 
     @property
     def may_be_of_cluster(self) -> bool:

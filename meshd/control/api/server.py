@@ -133,9 +133,10 @@ class ControlApi:
         self._by_path: dict[tuple[bytes, str], Handler] = {
             (b"GET", "/v1/bundle"): self._bundle,
             (b"POST", "/v1/certificates"): self._certificates,
-            (b"PUT", "/v1/registration"): self._register,
+            (b"PUT", "/v1/registration"): context.intercepts.guard(self._register),
             (b"DELETE", "/v1/registration"): polling.unregister,
-            (b"GET", "/v1/config"): polling.config,
+            (b"GET", "/v1/config"): context.intercepts.guard(polling.config),
+            (b"POST", "/v1/intercept"): context.intercepts.plan,
             (b"POST", "/v1/parts"): polling.parts,
             (b"POST", "/v1/packs"): polling.packs,
             (b"POST", "/v1/secrets"): polling.secrets,
@@ -325,7 +326,7 @@ class ControlApi:
 
     async def _certificates(self, request: Request) -> Response:
         message = read(CertificateRequest, request.body)
-        caller, issuer = request.caller, self.context.issuer
+        caller, issuer = self.context.intercepts.confirm(request.caller, message), self.context.issuer
         if self.context.review is not None and caller.may_be_of_cluster:
             caller = await issuer.confirm_account(caller, self.context.review, trio.current_time())
         await issuer.redeem_early(caller, message, trio.current_time())

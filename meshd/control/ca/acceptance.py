@@ -9,6 +9,7 @@ from meshd.control.api.requests import Caller, Refusal
 from meshd.control.ca.authority import Authority
 from meshd.control.ca.signing.rotation import PROPAGATION_TIME
 from meshd.errors import IdentityError, LinkFault
+from meshd.protocol.messages.intercepts import is_intercept, is_intercept_serial, serial_prefix
 
 
 def certificate_refusal(authority: Authority, caller: Caller) -> Refusal | None:
@@ -23,6 +24,9 @@ def certificate_refusal(authority: Authority, caller: Caller) -> Refusal | None:
         return Refusal(403, "other_mesh", f"{identity} belongs to another mesh").with_link_fault(
             LinkFault.CERTIFICATE_REFUSED
         )
+    is_bound = is_intercept_serial(caller.serial) or is_intercept(caller.node)
+    if is_bound and not (is_intercept(caller.node) and caller.serial.startswith(serial_prefix(caller.node))):
+        return Refusal(403, "intercept_only", "the certificate and the name of an intercept are valid only together")
     try:
         authority.bans.check(str(identity), node=identity.node or caller.node, serial=caller.serial)
     except IdentityError as error:

@@ -35,6 +35,7 @@ from meshd.control.replicas.agreement import SingleControlPlane
 from meshd.errors import IdentityError, LinkFault
 from meshd.net import clock_jumps
 from meshd.net.token_bucket import Buckets, Rate
+from meshd.protocol.messages import intercepts
 from meshd.protocol.messages.proxy import CONTROL_PATH, CertificateRequest, CertificateResponse, is_name
 
 log = logging.getLogger(__name__)
@@ -137,7 +138,8 @@ class Issuer:
             spiffe, by, prefix = self._authenticate(caller, request)
             node = spiffe.node or caller.node
             self._authority.bans.check(str(spiffe), node=node, serial=prefix)
-            issued = self._authority.issue(request.csr, str(spiffe), float(request.ttl), serial_prefix=prefix)
+            ttl = intercepts.CERTIFICATE_TTL if intercepts.is_intercept_serial(prefix) else float(request.ttl)
+            issued = self._authority.issue(request.csr, str(spiffe), ttl, serial_prefix=prefix)
             audit_certificate(self._audit, str(spiffe), issued, by=by, node=node, peer=str(caller.peer))
             # A ban of a node reads the affected certificates from the audit log. Until the log has this certificate, no
             # ban may be missed.
@@ -212,6 +214,10 @@ class Issuer:
 
     def _authenticate(self, caller: Caller, request: CertificateRequest) -> _Authentication:
         domain = self._authority.trust_domain
+        if caller.intercepting and caller.account is not None:
+            spiffe = SpiffeId.of_service_account(domain, caller.account.namespace, caller.account.name)
+            check_request(request.csr, str(spiffe))
+            return _Authentication(spiffe, f"operator {caller.intercepting}", intercepts.serial_prefix(caller.node))
         if self.is_local(caller):
             spiffe = SpiffeId.of_service_account(
                 domain, request.namespace or DEFAULT_NAMESPACE, request.service_account or DEFAULT_ACCOUNT

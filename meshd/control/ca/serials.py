@@ -9,6 +9,8 @@ from __future__ import annotations
 import hashlib
 from typing import Final
 
+from meshd.protocol.messages.intercepts import is_intercept_serial
+
 _MARK: Final = "4d4348"
 _PREFIX_LENGTH: Final = 20
 """In hexadecimal digits. The other 80 bits of a serial number stay random."""
@@ -20,5 +22,5 @@ def machine_prefix(machine: str) -> str:
 
 
 def prefix_of(serial: str) -> str:
-    """The ``machine_prefix`` in a hexadecimal serial number; "" if it has none."""
-    return serial[:_PREFIX_LENGTH] if serial.startswith(_MARK) else ""
+    """The ``machine_prefix`` in a hexadecimal serial number, or the prefix of an intercept; "" if it has none."""
+    return serial[:_PREFIX_LENGTH] if serial.startswith(_MARK) or is_intercept_serial(serial) else ""

@@ -11,6 +11,7 @@ const LEVELS = {
 };
 const ENDED = { word: "Ended", style: "note", symbol: "ended" };
 const UNOBSERVED = { word: "Not observed", style: "note", symbol: "unobserved" };
+const INTERCEPT = { word: "Intercept", style: "note", symbol: "unobserved" };
 const UNKNOWN = { word: "Unknown", style: "uncertain", symbol: "unobserved" };
 const BADGE_MAX_AGE_MS = 20_000;
 
@@ -20,6 +21,7 @@ let loadedAt = 0;
 export function levelOf(line) {
   if (isUnknown(line)) return UNKNOWN;
   if (line.state !== "ok") return LEVELS[line.state] ?? LEVELS.warning;
+  if (isIntercept(line)) return INTERCEPT;
   if (!isIncident(line)) return UNOBSERVED;
   return line.unobserved ? { ...ENDED, symbol: UNOBSERVED.symbol } : ENDED;
 }
@@ -28,12 +30,13 @@ export const isUnknown = (line) => line.unknown?.length > 0;
 const isIncident = (line) => line.part === "incidents";
 const hasEnded = (line) => isIncident(line) && line.state === "ok";
 const isUnobserved = (line) => !isIncident(line) && line.state === "ok" && line.unobserved;
+const isIntercept = (line) => line.part === "intercepts";
 const inState = (lines, state) => lines.filter((line) => line.state === state && !isUnknown(line));
 
 /** The IDs of the services and gateways at which an incident continues. */
 export const incidentPlaces = (lines) => new Set(lines.filter((line) => isIncident(line) && !hasEnded(line)).map((line) => line.service));
 
-/** Loads the lines that need attention: incidents, errors, unknown results, warnings, ended incidents, and what was not observed. Also updates the badge. */
+/** Loads the lines that need attention: incidents, errors, unknown results, warnings, intercepts, ended incidents, and what was not observed. Also updates the badge. */
 export async function loadVerdict(signal) {
   loadedAt = Date.now();
   const { lines = [] } = await ask("debug/verdict?cached=1", { signal });
@@ -44,6 +47,7 @@ export async function loadVerdict(signal) {
     ...inState(others, "error"),
     ...others.filter(isUnknown),
     ...inState(others, "warning"),
+    ...others.filter(isIntercept),
     ...incidents.filter(hasEnded),
     ...others.filter(isUnobserved),
   ];
@@ -102,8 +106,10 @@ function panel(lines) {
   const problems = lines.filter((line) => line.state !== "ok" || isUnknown(line));
   const ended = lines.filter(hasEnded);
   const unobserved = lines.filter(isUnobserved);
+  const intercepts = lines.filter(isIntercept);
   return [
     problems.length ? h("ul", {}, problems.map(entry)) : noProblems(lines),
+    intercepts.length > 0 && folded("intercepts", "Intercepts", intercepts),
     unobserved.length > 0 && folded("unobserved", UNOBSERVED.word, unobserved),
     ended.length > 0 && folded("ended", "Ended incidents", ended),
   ];

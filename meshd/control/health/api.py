@@ -115,7 +115,9 @@ class HealthApi:
         ordered = sorted(findings, key=lambda finding: finding.sort_key)
         rows = tuple(FindingRow(**finding.to_json()) for finding in ordered)
         nodes = await self._local_nodes()
-        return Facts(await self._context.health.answer("", cached=cached), nodes, rows, problem)
+        health = await self._context.health.answer("", cached=cached)
+        health = attrs.evolve(health, lines=(*health.lines, *self._context.intercepts.check()))
+        return Facts(health, nodes, rows, problem)
 
     async def _analyzed_findings(self) -> Iterable[Finding]:
         """Raises ``Refusal`` if there is no analysis yet."""

@@ -25,6 +25,7 @@ from meshd.caches import put_newest
 from meshd.config.documents.source import Entry, Hold, ListedClusters, SourceSet
 from meshd.config.model.discovery.announcements import RegisteredGateway, announcement_documents
 from meshd.config.model.hosts import service_host
+from meshd.config.model.intercepts import lease_documents, leases_of
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Document
 from meshd.control.autosave import Write, encode_json, save_on_change
@@ -511,10 +512,14 @@ class Nodes:
                 await self._deadline_moved.wait()
                 await trio.sleep(DEBOUNCE_DELAY)
 
+    def members(self) -> list[Node]:
+        """Return the proxies on which the mesh depends. A laptop with an intercept may sleep or fail without an alarm."""
+        return [node for node in self._nodes.values() if not node.workload.is_intercept]
+
     def rows(self, version_of: Callable[[Node], str]) -> tuple[NodeStatus, ...]:
         """Return the rows of ``proxy-status``, ordered by namespace and name."""
         rows, tunnels = [], self.tunnels()
-        for node in self._nodes.values():
+        for node in self.members():
             version = version_of(node)
             # A proxy that polls another control plane is compared only here.
             node.compare_version(version, trio.current_time())
@@ -524,12 +529,12 @@ class Nodes:
     def connected(self) -> list[Node]:
         """Return the proxies that are connected now. The last reports of the others may be wrong."""
         now = trio.current_time()
-        return [node for node in self._nodes.values() if not absence_reason(node, now, self.limits.ttl)]
+        return [node for node in self.members() if not absence_reason(node, now, self.limits.ttl)]
 
     def absent(self) -> tuple[AbsentNode, ...]:
         """Return the registered proxies that are not connected now."""
         now, ttl = trio.current_time(), self.limits.ttl
-        reasons = ((node, absence_reason(node, now, ttl)) for node in self._nodes.values())
+        reasons = ((node, absence_reason(node, now, ttl)) for node in self.members())
         return tuple(
             AbsentNode(
                 *node.row_key,
@@ -735,9 +740,9 @@ class ProxySource:
                 process = f"{workload.namespace} {workload.node} {registration.process}"
                 labels = dict(workload.labels)
                 gateways.append(RegisteredGateway(workload.namespace, labels, registration.routes_instances, process))
-        entries = SourceSet.of(
-            self.name, (*announcement_documents(gateways, ORIGIN), *tunnel_documents(workloads))
-        ).entries
+        leases = lease_documents(leases_of(workloads))
+        documents = (*announcement_documents(gateways, ORIGIN), *tunnel_documents(workloads), *leases)
+        entries = SourceSet.of(self.name, documents).entries
         if entries != self._announced:
             self._announced = entries
         return self._announced

@@ -134,6 +134,10 @@ class SilentNodes:
 
     def note(self, node: Node, since: float) -> None:
         """Add a proxy that has not sent a request since this time (seconds since the epoch)."""
+        if node.workload.is_intercept:
+            # Nobody misses a closed laptop. Its lease has ended.
+            self.on_change()
+            return
         # Use the version that it ran last. No configuration is compiled for it any more.
         last = status_row(node, node.status.applied if node.status is not None else "")
         self._silent.pop(node.key, None)

@@ -269,6 +269,7 @@ def scope_of(workload: Workload, trust_domain: str, pod: PodLabels | None = None
         protocols=tuple((number, protocol) for number, protocol in ports if protocol),
         listen_ports=tuple((each.port, each.real_port) for each in moved_ports),
         tunnel=workload.takes_tunnels if registration.kind == "gateway" else registration.tunnel,
+        intercept=workload.is_intercept,
     )
 
 

@@ -134,7 +134,7 @@ class RolloutWaiter:
 
     def _check(self) -> WaitResponse:
         history = self.changer.history
-        connected = [node for node in self.nodes if not self._is_absent(node)]
+        connected = [node for node in self.nodes.members() if not self._is_absent(node)]
         waiting = (*self._waiting(connected), *self._waiting_agents(), *self._unknown_proxies())
         done = not waiting and self.changer.deps.settled() and history.settled
         more = max(0, len(waiting) - MAX_LISTED_WAITING)

@@ -1,8 +1,8 @@
 """The names, marks and messages of ``meshd intercept``. Pure.
 
 The developer's sidecar registers like any other, and this registration is the lease. Its node name says who intercepts
-which service. The serial number of its certificate has a hash of that name, so the certificate is of no use under another
-one, at any control plane.
+which service, and has the hash of the mark. The serial number of its certificate has a hash of that name, so the
+certificate is of no use under another one, at any control plane.
 """
 
 from __future__ import annotations
@@ -16,6 +16,8 @@ import attrs
 from meshd.protocol.messages.validators import at_most, between
 from meshd.units import MINUTES
 
+ALLOW_LABEL: Final = "meshd.dev/intercept"
+"""Of a Namespace or a workload: with ``true``, operators may intercept there."""
 MARK_NAME: Final = "meshd-intercept-key"
 """The mark's name in ``baggage``, in a link and in a cookie. All releases mask the values of names that end like this."""
 CLEAR_VALUE: Final = "off"
@@ -27,8 +29,8 @@ MAX_INTERCEPTS: Final = 100
 _SERIAL_TAG: Final = "494e54"
 _SERIAL_PREFIX_LENGTH: Final = 20
 """In hexadecimal digits. The other 80 bits of a serial number stay random."""
-_ID_LENGTH: Final = 12
-_NODE_NAME: Final = re.compile(rf"intercept_([^.]+)\.(.+)\.([0-9a-f]{{{_ID_LENGTH}}})")
+_DIGEST_LENGTH: Final = 24
+_NODE_NAME: Final = re.compile(rf"intercept_([^.]+)\.(.+)\.([0-9a-f]{{{_DIGEST_LENGTH}}})")
 
 
 class InterceptName(NamedTuple):
@@ -36,13 +38,8 @@ class InterceptName(NamedTuple):
 
     service: str
     operator: str
-    id: str
-    """The beginning of the mark's digest."""
-
-    @classmethod
-    def of(cls, service: str, operator: str, digest: str) -> InterceptName:
-        """The name for a mark with this digest."""
-        return cls(service, operator, digest[:_ID_LENGTH])
+    digest: str
+    """See ``mark_digest``."""
 
     @classmethod
     def parse(cls, node: str) -> InterceptName | None:
@@ -51,12 +48,17 @@ class InterceptName(NamedTuple):
         return None if match is None else cls(*match.groups())
 
     def __str__(self) -> str:
-        return f"intercept_{self.service}.{self.operator}.{self.id}"
+        return f"intercept_{self.service}.{self.operator}.{self.digest}"
+
+
+def is_intercept(node: str) -> bool:
+    """Whether a node name is that of a developer's sidecar."""
+    return _NODE_NAME.fullmatch(node) is not None
 
 
 def mark_digest(operator: str, mark: bytes) -> str:
     """What the control plane and the proxies know of a mark. Another operator who copies it gets no requests."""
-    return hashlib.sha256(b"%b %b" % (operator.encode(), mark)).hexdigest()
+    return hashlib.sha256(b"%b %b" % (operator.encode(), mark)).hexdigest()[:_DIGEST_LENGTH]
 
 
 def serial_prefix(node: str) -> str:

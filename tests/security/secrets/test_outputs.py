@@ -82,7 +82,7 @@ BODIES: dict[str, list[dict[str, Any]]] = {
 """Requests for each POST that reads something."""
 ONLY_CHANGES = {
     *("accept-loss", "guard", "forget", "rollouts", "notifications/test", "certificates/retry", "quotas/reset"),
-    *("tokens", "tokens/revoke", "bans", "bans/lift"),
+    *("tokens", "tokens/revoke", "bans", "bans/lift", "intercept"),
 }
 """Their responses have nothing of resources or of requests."""
 OF_CREDENTIALS = {"certificates", "node/challenge", "node/join"}

@@ -13,6 +13,7 @@ from meshd.control.api.context import ApiContext, ApiLimits, RolloutControl
 from meshd.control.api.orders import CertificateOrders
 from meshd.control.graph.builder import CallReports
 from meshd.control.graph.calls import RecordedCallsApi
+from meshd.control.intercepts.api import Intercepts
 from meshd.control.peers.directory import DirectoryRoster
 from meshd.control.peers.table import Peer, Peers
 from meshd.control.registry.proxies import Nodes
@@ -114,4 +115,8 @@ def make_api_context(state, wall_clock, **given) -> ApiContext:
     parts = defaults | given
     inventory = inventory_of(parts["nodes"], parts["graph"], wall_clock)
     activity = activity_of(parts["nodes"], parts["graph"], inventory, wall_clock)
-    return ApiContext(wall_clock=wall_clock, **{"inventory": inventory, "activity": activity} | parts)
+    intercepts = Intercepts(
+        inventory=inventory, **{name: parts[name] for name in ("access", "audit", "publisher", "nodes")}
+    )
+    own = {"inventory": inventory, "activity": activity, "intercepts": intercepts}
+    return ApiContext(wall_clock=wall_clock, **own | parts)

@@ -252,8 +252,8 @@ class OperatorApiHandlers:
             unserved=unserved.descriptions,
             unserved_ports=unserved.ports,
             gateways=tuple(gateway_nodes(nodes)),
-            starting=starting_proxies(nodes, trio.current_time()),
-            stuck=stuck_proxies(nodes, trio.current_time()),
+            starting=starting_proxies(nodes.members(), trio.current_time()),
+            stuck=stuck_proxies(nodes.members(), trio.current_time()),
             instances=instance_statuses(context.inventory.all()),
             containers=tuple(context.docker.gone_containers(gone)),
         )
@@ -266,6 +266,8 @@ class OperatorApiHandlers:
 
     def _unhealthy_nodes(self) -> Iterator[UnhealthyNode]:
         for each in self._context.nodes.workloads:
+            if each.is_intercept:
+                continue
             if problem := "; ".join(filter(None, (each.registration.failure, each.refused))):
                 fault = each.registration.fault
                 if each.refused or fault is None:

@@ -16,6 +16,7 @@ from meshd.config.model.discovery.networks import SYSTEM_NAMESPACES
 from meshd.config.model.discovery.tunnels import MeshTunnels, TunnelRoute
 from meshd.config.yaml.document import Document
 from meshd.control.sources.sidecars.workloads import Workload
+from meshd.protocol.messages.intercepts import serial_prefix
 from meshd.protocol.messages.problems import ApplicationFault
 from meshd.protocol.snapshot.tunnels import MAX_TUNNEL_GATEWAYS, TunnelGateway, TunnelPermit, Tunnels
 
@@ -75,7 +76,10 @@ def _gateway(workload: Workload) -> TunnelGateway:
 
 def _permit(workload: Workload) -> TunnelPermit:
     ports = {each.registration.inbound_port for each in workload.by_port()} - {0}
-    return TunnelPermit(workload.address, _identity_path(workload), workload.node, tuple(sorted(ports)))
+    permit = TunnelPermit(workload.address, _identity_path(workload), workload.node, tuple(sorted(ports)))
+    if not workload.is_intercept:
+        return permit
+    return attrs.evolve(permit, namespace=workload.namespace, serial_prefix=serial_prefix(workload.node))
 
 
 def _identity_path(workload: Workload) -> str:

@@ -57,6 +57,7 @@ from meshd.incremental.persistent import SortedMap, difference, update_groups
 from meshd.net.address import is_loopback
 from meshd.protocol.messages.builds import creation_time
 from meshd.protocol.messages.docker import service_address
+from meshd.protocol.messages.intercepts import is_intercept
 from meshd.protocol.messages.long_polls import long_polls_annotation
 from meshd.protocol.messages.problems import ApplicationFault
 from meshd.protocol.messages.proxy import WORKLOAD_NAME, RegisteredWorkload, write
@@ -88,6 +89,11 @@ class Workload(RegisteredWorkload):
         if registration.tunnel:
             return tunnel_host(self.namespace, self.service_account, self.node)
         return self.home if self.home and self.at_home else registration.address
+
+    @property
+    def is_intercept(self) -> bool:
+        """Whether it is the sidecar of a ``meshd intercept``, which is no instance of a service."""
+        return self.registration.tunnel and is_intercept(self.node)
 
     @property
     def takes_tunnels(self) -> bool:

@@ -1,0 +1,4 @@
+"""``meshd intercept``: who may start one (``permission.py``), its links (``sites.py``), and its requests (``api.py``).
+
+Its lease is the registration of the developer's sidecar (``config/model/intercepts.py``).
+"""

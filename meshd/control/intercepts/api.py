@@ -1,0 +1,233 @@
+"""The requests of ``meshd intercept``, and the checks of its sidecar's requests.
+
+That sidecar sends its operator's credential with each registration and each poll, and each one is decided anew. So the
+lease ends within one renewal when the credential or the permission does.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Final, NoReturn
+
+import attrs
+
+from meshd.config.kinds.conversion import suggestion
+from meshd.config.model.discovery.services import HTTP_PORT, Service
+from meshd.config.model.hosts import service_host
+from meshd.config.model.intercepts import InterceptLease, leases_of
+from meshd.config.model.mesh import Mesh
+from meshd.config.model.proxy import ProxyAttributes
+from meshd.control.api.operator.credentials import OperatorAuthenticator
+from meshd.control.api.operator.roles import Operator, Role
+from meshd.control.api.requests import (
+    Caller,
+    Handler,
+    Refusal,
+    Request,
+    Response,
+    ServiceAccount,
+    uncached_response,
+)
+from meshd.control.audit import AuditLog, AuditWriteError
+from meshd.control.health.lines import MAX_DETAILS, first_details
+from meshd.control.instances.inventory import Inventory
+from meshd.control.instances.sidecars import NO_GATEWAY_HINT
+from meshd.control.intercepts.permission import diversion_problem, find_namespace, permitted_accounts
+from meshd.control.intercepts.sites import site_urls
+from meshd.control.publisher import Publisher
+from meshd.control.registry.proxies import Nodes
+from meshd.control.registry.status import Node, NodeKey
+from meshd.protocol.messages.health import INTERCEPTS, OK, Line
+from meshd.protocol.messages.intercepts import MAX_INTERCEPTS, InterceptName, InterceptPlan, InterceptRequest
+from meshd.protocol.messages.proxy import CertificateRequest, RegisteredWorkload, Registration, read, write
+
+_OWN_FIELDS: Final = (
+    "service_port", "inbound_port", "app_port", "app_host", "release", "healthy", "problem", "problem_kind",
+)  # fmt: skip
+"""What the sidecar of an intercept may register. With a service, labels or an address, it could pose as an instance."""
+
+
+@attrs.define(eq=False, kw_only=True)
+class Intercepts:
+    """The intercepts at one control plane. Its creator starts ``run``."""
+
+    access: OperatorAuthenticator
+    audit: AuditLog
+    publisher: Publisher[object, ProxyAttributes]
+    nodes: Nodes
+    inventory: Inventory
+    _started: dict[NodeKey, InterceptLease] = attrs.field(factory=dict, init=False)
+    """Those whose start is in the audit log, and whose end is not."""
+
+    # The command.
+
+    async def plan(self, request: Request) -> Response:
+        """``POST /v1/intercept``."""
+        operator = self._operator(request.caller)
+        wanted = read(InterceptRequest, request.body)
+        target = f"{wanted.service}.{wanted.namespace}"
+        try:
+            accounts = self._accounts(operator, wanted.service, wanted.namespace)
+        except Refusal as refusal:
+            if refusal.status == 403:
+                self.audit.write("intercept_refused", by=operator.name, service=target, why=refusal.message)
+            raise
+        mesh, host = self._mesh(), service_host(wanted.service, wanted.namespace)
+        _check_port(self._service(wanted.service, wanted.namespace), wanted.port)
+        sidecars = self._sidecars(host)
+        problems = tuple(filter(None, map(diversion_problem, sidecars)))
+        if len(problems) == len(sidecars):
+            raise Refusal(400, "no_diversion", f"no sidecar of {target} supports intercepts; {problems[0]}")
+        gateways = [node for node in self.nodes.local_and_remote if node.workload.registration.kind == "gateway"]
+        if not any(node.workload.takes_tunnels for node in gateways):
+            raise Refusal(400, "no_gateway", f"no gateway takes tunnels: {NO_GATEWAY_HINT}")
+        listen_ports = dict(pair for node in gateways for pair in node.scope.listen_ports)
+        services = tuple(_http_ports(mesh, wanted.namespace))
+        plan = InterceptPlan(
+            operator.name, accounts[0], services, site_urls(mesh, host, listen_ports), problems[:MAX_DETAILS]
+        )
+        return uncached_response(write(plan))
+
+    # The sidecar.
+
+    def confirm(self, caller: Caller, request: CertificateRequest) -> Caller:
+        """Return the sender of a certificate request, with the identity that its intercept may have.
+
+        Raises:
+            Refusal: its node name is that of an intercept, which it may not start, or which has ended.
+        """
+        name = InterceptName.parse(caller.node)
+        if name is None:
+            return caller
+        if caller.bearer or caller.spiffe is None:
+            self._authorize(caller, name, request.namespace, request.service_account)
+            account = ServiceAccount(request.namespace, request.service_account)
+            return attrs.evolve(caller, account=account, intercepting=name.operator)
+        key = NodeKey(str(caller.spiffe), caller.node)
+        if self.nodes.get(key) is None and key not in self.nodes.remote_connected:
+            raise Refusal(403, "intercept_ended", "the certificate of an intercept cannot be renewed after its end")
+        return caller
+
+    def guard(self, handler: Handler) -> Handler:
+        """Return the same handler of registrations or polls, which checks the lease of an intercept first."""
+
+        async def handle(request: Request) -> Response:
+            caller = request.caller
+            name = InterceptName.parse(caller.node)
+            if name is not None and caller.spiffe is not None:
+                key = NodeKey(str(caller.spiffe), caller.node)
+                try:
+                    self._authorize(caller, name, caller.spiffe.namespace, caller.spiffe.service_account)
+                except Refusal as refusal:
+                    if refusal.status != 503:
+                        self._end(key, refusal.message)
+                    raise
+                if request.method == b"PUT":
+                    self._admit(key, request)
+            return await handler(request)
+
+        return handle
+
+    def _admit(self, key: NodeKey, request: Request) -> None:
+        """Check a registration, and record the start of its intercept. Raises Refusal or AuditWriteError."""
+        registration = read(Registration, request.body)
+        allowed = Registration(tunnel=True, **{field: getattr(registration, field) for field in _OWN_FIELDS})
+        if registration != allowed:
+            raise Refusal(403, "intercept_only", "the certificate of an intercept cannot register another proxy")
+        spiffe = request.caller.spiffe
+        assert spiffe is not None
+        lease = InterceptLease.of(RegisteredWorkload(spiffe.namespace, spiffe.service_account, key.name, registration))
+        assert lease is not None
+        if self._started.get(key) == lease:
+            return
+        if len(self._started) >= MAX_INTERCEPTS:
+            raise Refusal(429, "too_many_nodes", f"the limit of {MAX_INTERCEPTS} intercepts is reached", retry_after=30)
+        self._record("intercept_started", key, lease, peer=str(request.caller.peer))
+        self._started[key] = lease
+
+    def _end(self, key: NodeKey, reason: str) -> None:
+        self._record_end(key, reason)
+        if self.nodes.remove(key):
+            self.publisher.wake()
+
+    async def run(self) -> NoReturn:
+        """Record the intercepts that have unregistered or expired, until cancelled."""
+        while True:
+            await self.nodes.changed.wait()
+            for key in [key for key in self._started if self.nodes.get(key) is None]:
+                has_left = self.nodes.get_recent(key) is not None
+                self._record_end(key, "the command has ended" if has_left else "its machine does not respond")
+
+    def _record_end(self, key: NodeKey, reason: str) -> None:
+        if (lease := self._started.pop(key, None)) is not None:
+            # A full disk must not keep an intercept running.
+            with suppress(AuditWriteError):
+                self._record("intercept_ended", key, lease, why=reason)
+
+    def _record(self, event: str, key: NodeKey, lease: InterceptLease, **fields: str) -> None:
+        self.audit.write(event, by=lease.operator, service=lease.target, node=key.name, **fields)
+
+    # Decisions.
+
+    def _operator(self, caller: Caller) -> Operator:
+        return self.access.require(caller, Role.VIEWER, "intercept services")
+
+    def _authorize(self, caller: Caller, name: InterceptName, namespace: str, service_account: str) -> None:
+        operator = self._operator(caller)
+        if operator.name != name.operator:
+            raise Refusal(403, "intercept_denied", f"this intercept belongs to {name.operator}, not to {operator.name}")
+        if service_account not in self._accounts(operator, name.service, namespace):
+            raise Refusal(403, "intercept_denied", f"{name.service}.{namespace} has another service account")
+
+    def _accounts(self, operator: Operator, name: str, namespace: str) -> list[str]:
+        sidecars = self._sidecars(self._service(name, namespace).host)
+        if not sidecars:
+            hint = "start one, because its sidecar forwards the marked requests"
+            raise Refusal(400, "no_instance", f"{name}.{namespace} has no running instance with a sidecar: {hint}")
+        return permitted_accounts(operator, find_namespace(self.nodes.documents, namespace), sidecars)
+
+    def _mesh(self) -> Mesh:
+        mesh = self.publisher.mesh
+        if not isinstance(mesh, Mesh):
+            raise Refusal(503, "not_ready", "the control plane has no configuration yet", retry_after=1.0)
+        return mesh
+
+    def _service(self, name: str, namespace: str) -> Service:
+        mesh = self._mesh()
+        service = mesh.service(service_host(name, namespace), namespace)
+        if service is None or service.namespace != namespace:
+            names = [f"{each.name}.{each.namespace}" for each in mesh.services if not each.external]
+            elsewhere = next((f"; did you mean {each}?" for each in names if each.startswith(f"{name}.")), "")
+            hint = elsewhere or suggestion(f"{name}.{namespace}", names)
+            raise Refusal(400, "no_service", f"there is no service {name} in the namespace {namespace}{hint}")
+        return service
+
+    def _sidecars(self, host: str) -> list[Node]:
+        keys = (each.proxy for each in self.inventory.of(host) if each.proxy is not None and not each.is_gateway)
+        return list(filter(None, (self.nodes.get(key) or self.nodes.remote.get(key) for key in keys)))
+
+    def check(self) -> Iterator[Line]:
+        """Yield a line for each intercept of the mesh."""
+        for lease in leases_of(node.workload for node in self.nodes.local_and_remote):
+            sidecars = self._sidecars(service_host(lease.service, lease.namespace))
+            problems = first_details(tuple(filter(None, map(diversion_problem, sidecars))))
+            text = f"{lease.operator} intercepts the marked requests to {lease.target}"
+            yield Line(INTERCEPTS, OK, f"{text}, but not at all instances" if problems else text, problems)
+
+
+def _check_port(service: Service, number: int) -> None:
+    numbers = [port.number for port in service.ports if port.protocol.may_be_http]
+    name = f"{service.name}.{service.namespace}"
+    if not numbers:
+        raise Refusal(400, "no_port", f"{name} has no port for HTTP or gRPC, and only their requests can have a mark")
+    if number and number not in numbers:
+        raise Refusal(400, "no_port", f"{name} has no HTTP port {number}: use {' or '.join(map(str, numbers))}")
+
+
+def _http_ports(mesh: Mesh, namespace: str) -> Iterator[tuple[str, int]]:
+    for service in mesh.services:
+        ports = [port for port in service.ports if port.protocol.may_be_http]
+        if ports and service.host == service_host(service.name, namespace) and service.namespace == namespace:
+            main = min(ports, key=lambda port: (port.number != HTTP_PORT, not port.protocol.http))
+            yield service.name, main.number

@@ -1,0 +1,72 @@
+"""Decides whether an operator may intercept a service. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+from meshd.config.kinds.registry import CORE
+from meshd.config.yaml.document import Document
+from meshd.control.api.operator.credentials import OWNER, check_role
+from meshd.control.api.operator.roles import Operator, Role
+from meshd.control.api.requests import Refusal
+from meshd.control.registry.status import Node
+from meshd.protocol.messages.intercepts import ALLOW_LABEL
+from meshd.protocol.messages.proxy import CONTROL_NAMESPACE
+from meshd.protocol.snapshot.formats import FIRST_FORMAT
+
+OPERATORS_ANNOTATION: Final = "meshd.dev/intercept-operators"
+"""Of a Namespace: the only operators who may intercept there, with any role."""
+
+
+def find_namespace(documents: Iterable[Document], name: str) -> Document | None:
+    """The Namespace of the control plane's own cluster or store."""
+    named = (each for each in documents if each.kind == "Namespace" and each.name == name)
+    return next((each for each in named if each.key.group == CORE and not each.cluster), None)
+
+
+def permitted_accounts(operator: Operator, namespace: Document | None, sidecars: Sequence[Node]) -> list[str]:
+    """The service accounts that an operator may use in the place of a service's sidecars, sorted.
+
+    Only running proxies count, because an editor can write any account into a WorkloadEntry.
+
+    Raises:
+        Refusal: there is none.
+    """
+    name = sidecars[0].workload.namespace
+    if name == CONTROL_NAMESPACE:
+        raise Refusal(403, "intercept_denied", f"the services of {CONTROL_NAMESPACE} cannot be intercepted")
+    is_open = namespace is not None and _allows(namespace.labels.items())
+    allowing = [each for each in sidecars if is_open or _allows(each.scope.labels)]
+    if not allowing:
+        raise Refusal(403, "intercept_off", f"intercepts are off in {name}: {_opening_hint(namespace, sidecars[0])}")
+    listed = "" if namespace is None else namespace.annotations.get(OPERATORS_ANNOTATION)
+    if namespace is None or listed is None:
+        check_role(operator, Role.EDITOR, f"intercept services in {name}, unless {OPERATORS_ANNOTATION} names others")
+    elif operator != OWNER and operator.name not in listed.replace(",", " ").split():
+        hint = f"add this name to the annotation {OPERATORS_ANNOTATION} of the Namespace"
+        raise Refusal(403, "intercept_denied", f"{operator.name} may not intercept services in {name}: {hint}")
+    return sorted({each.workload.service_account for each in allowing})
+
+
+def _allows(labels: Iterable[tuple[str, str]]) -> bool:
+    return any(name == ALLOW_LABEL and value.lower() == "true" for name, value in labels)
+
+
+def _opening_hint(namespace: Document | None, sidecar: Node) -> str:
+    name, label = sidecar.workload.namespace, f'{ALLOW_LABEL}: "true"'
+    if sidecar.pod is not None:
+        return f"run `kubectl label namespace {name} {ALLOW_LABEL}=true`"
+    if sidecar.workload.registration.ports:
+        return f"add the label {label} to the service in its Compose file, and run `docker compose up --detach`"
+    if namespace is not None:
+        return f"add the label {label} to the Namespace in {namespace.origin}"
+    resource = f"{{apiVersion: v1, kind: Namespace, metadata: {{name: {name}, labels: {{{label}}}}}}}"
+    return f"add this resource to the store: {resource}"
+
+
+def diversion_problem(sidecar: Node) -> str:
+    """Why a sidecar sends marked requests to its own application; "" if it can send them to an intercept."""
+    if sidecar.scope.envoy:
+        return f"{sidecar.full_name} runs Envoy: start it without --envoy"
+    return f"{sidecar.full_name} has an older release: upgrade it" if sidecar.scope.reads <= FIRST_FORMAT else ""
