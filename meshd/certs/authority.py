@@ -120,6 +120,10 @@ class CertificateAuthority:
         self.summary = summarize(self._certificate)
         self.not_after = self._check_times(self._path)
         """When the first CA certificate that the issued ones depend on expires."""
+        self.validities = tuple(
+            (each.not_valid_before_utc.timestamp(), each.not_valid_after_utc.timestamp()) for each in self._path
+        )
+        """The start and the end of each certificate, from this CA's to the root."""
         # Other programs may trust only the authority that has cross-signed the root.
         copies = [each for each in chain if each.subject == roots[0].subject != each.issuer and is_valid(each, now)]
         sent = [] if self.summary.self_signed else dict.fromkeys([self._certificate, *intermediates, *copies])

@@ -1,8 +1,8 @@
 """Decides when to renew a certificate. Pure.
 
 A renewal is due after half of the certificate's lifetime, so the other half remains for retries. The time is slightly
-random, so that the proxies of a mesh do not renew at the same time. After a failure the pauses increase. When less
-than a quarter of the lifetime is left, an error is logged. An expired certificate is never used. Source: Istio's
+random, so that the proxies of a mesh do not renew at the same time. After a failure the pauses increase. When the
+certificate expires soon (``expiry.py``), an error is logged. An expired certificate is never used. Source: Istio's
 SECRET_GRACE_PERIOD_RATIO 0.5 and jitter 0.01.
 """
 
@@ -12,6 +12,7 @@ from enum import StrEnum
 
 import attrs
 
+from meshd.certs.expiry import warning_start
 from meshd.net.backoff import Backoff
 from meshd.units import MINUTES, SECONDS
 
@@ -34,8 +35,6 @@ class Rotation:
 
     fraction: float = 0.5
     jitter: float = 0.01
-    alarm: float = 0.25
-    """The remaining fraction of the lifetime below which a missing renewal is an error."""
     min_retry_delay: float = 1 * SECONDS
     max_retry_delay: float = 1 * MINUTES
     max_expired_delay: float = 5 * SECONDS
@@ -72,7 +71,7 @@ class Rotation:
             return Freshness.EXPIRED
         if now < not_before:
             return Freshness.NOT_YET
-        if not_after - now < lifetime * self.alarm:
+        if now > warning_start(not_before, not_after):
             return Freshness.ALARM
         return Freshness.DUE if now >= not_before + lifetime * self.fraction else Freshness.FRESH
 

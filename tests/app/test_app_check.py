@@ -84,7 +84,7 @@ def test_an_application_that_fails_and_a_sidecar_that_crashes(machines: JoinedMa
 
 
 def write_ca(directory: Path, root: Any, seconds: float) -> None:
-    ca = make_ca("mesh", parent=root, not_after=time.time() + seconds)
+    ca = make_ca("mesh", parent=root, not_before=time.time() - 90 * DAY, not_after=time.time() + seconds)
     directory.mkdir(exist_ok=True)
     for name, text in (("ca-key.pem", key_to_pem(ca.key)), ("ca-cert.pem", ca.pem), ("root-cert.pem", root.pem)):
         (directory / name).write_text(text)

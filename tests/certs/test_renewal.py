@@ -24,7 +24,7 @@ def test_never_later_than_two_thirds(start: float, life: float, draw: float) -> 
 
 
 def test_freshness() -> None:
-    at = [ROTATION.freshness(100, 200, now) for now in (99, 100, 149, 150, 175, 176, 199, 200)]
+    at = [ROTATION.freshness(100, 200, now) for now in (99, 100, 149, 150, 180, 181, 199, 200)]
     assert at == [
         Freshness.NOT_YET,
         Freshness.FRESH,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import shutil
 from collections import Counter
 from collections.abc import Iterator
@@ -24,6 +25,7 @@ from tests.support.system.pages import example
 from tests.support.system.paths import EXAMPLES, ROOT
 from tests.support.system.programs import run_command
 
+EXPIRY_ALERTS = {"CertificateNotRenewed", "RootCertificateExpires", "WebsiteCertificateExpires"}
 SITE = "https://shop.example.com"
 EMAIL = "x-auth-request-email"
 API = [{"operation": {"paths": ["/api/*"]}}]
@@ -145,7 +147,8 @@ async def test_a_site_with_all_recipes_is_green(mesh: Mesh, tmp_path: Path) -> N
     states = [line for line in pages["control"].splitlines() if line.startswith("meshd_control_check_state")]
     assert {float(line.rpartition(" ")[2]) for line in states} == {0}, states
     failing = {name: page.replace('response_code="200"', 'response_code="503"') for name, page in pages.items()}
-    assert_alerts(tmp_path, mesh.wall_clock(), [(pages, set()), (failing, {"ManyErrors"})])
+    late = {name: re.sub(r"(?m)^(meshd_\w+_warning_timestamp\S+) .*", r"\1 0", page) for name, page in pages.items()}
+    assert_alerts(tmp_path, mesh.wall_clock(), [(pages, set()), (failing, {"ManyErrors"}), (late, EXPIRY_ALERTS)])
 
     # The last part needs a mesh at rest, but a release advances with time and reacts to a restart of its instances.
     await mesh.delete("rollout.yaml")

@@ -31,14 +31,14 @@ groups:
     for: 2m
     expr: meshd_application_healthy == 0
   - alert: WebsiteCertificateExpires
-    annotations: {summary: "{{ $labels.certificate }} of the gateway {{ or $labels.service $labels.pod $labels.instance }} expires in less than 14 days"}
-    expr: meshd_served_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+    annotations: {summary: "{{ $labels.certificate }} of the gateway {{ or $labels.service $labels.pod $labels.instance }} expires soon, has expired, or is missing"}
+    expr: meshd_served_certificate_warning_timestamp_seconds < time()
   - alert: RevocationListExpires
     annotations: {summary: "A revocation list in {{ $labels.list }} expires soon, or has expired"}
     expr: min by (list) (meshd_revocation_list_warning_timestamp_seconds) < time()
   - alert: CertificateNotRenewed
-    annotations: {summary: "The certificate of a proxy of {{ or $labels.service $labels.pod $labels.instance }} expires in less than 6 hours"}
-    expr: meshd_cert_expiry_timestamp_seconds - time() < 6 * 3600
+    annotations: {summary: "The certificate of a proxy of {{ or $labels.service $labels.pod $labels.instance }} has not been renewed in time"}
+    expr: meshd_cert_warning_timestamp_seconds < time()
   - alert: ConfigurationRejected
     annotations: {summary: "A proxy of {{ or $labels.service $labels.pod $labels.instance }} has rejected the current configuration"}
     expr: increase(meshd_config_rejected_total[10m]) > 0
@@ -76,8 +76,8 @@ groups:
       (meshd_rollout_phase_timestamp_seconds{phase="failed", cause!="operator"}
       or meshd_rollout_deploy_failure_timestamp_seconds) < 3600
   - alert: RootCertificateExpires
-    annotations: {summary: "The root certificate of the mesh expires in less than 30 days"}
-    expr: citadel_server_root_cert_expiry_timestamp - time() < 30 * 86400
+    annotations: {summary: "The root certificate of the mesh expires soon"}
+    expr: meshd_control_root_warning_timestamp_seconds < time()
   - alert: SourceFails
     annotations: {summary: "The control plane cannot read {{ $labels.source }}"}
     for: 5m

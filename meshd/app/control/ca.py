@@ -20,6 +20,7 @@ from meshd.app.pem import read_pem
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.app.settings import has_private_acme
 from meshd.certs.authority import Lifetimes
+from meshd.certs.expiry import MAX_ROOT_WARNING_PERIOD, warning_start
 from meshd.certs.local.issuer import LOCAL_CA, LocalCertificates
 from meshd.certs.spiffe.bundle import MAX_BUNDLE_SIZE
 from meshd.certs.spiffe.federation import FederatedTrust
@@ -227,6 +228,14 @@ def _register_metrics(registry: Registry, authority: Authority, issuer: Issuer) 
     def root_end() -> float:
         return describe(authority.bundle.roots[0])[0].not_after
 
+    def root_warning() -> float:
+        root = describe(authority.bundle.roots[0])[0]
+        return warning_start(root.not_before, root.not_after, MAX_ROOT_WARNING_PERIOD)
+
+    registry.gauge(
+        "meshd_control_root_warning_timestamp_seconds",
+        "When meshd begins to warn that the signing root certificate expires, in seconds since the epoch.",
+    ).labels().follow(root_warning)
     follow(
         "root_cert_expiry_timestamp", "Time when the signing root certificate expires, in seconds since 1970.", root_end
     )

@@ -115,7 +115,7 @@ def open_proxy(
         scraped_at = RELAY if relays_metrics else find_metrics_address(settings, admin_ports, role)
         status.diagnostics.metrics_address = scraped_at
         status.diagnostics.has_private_metrics = not (settings.stats.explicit or deps.port_access.is_in_pod)
-        metrics.follow_certificate(partial(_certificate_expiry, credentials, source))
+        metrics.follow_certificate(partial(_certificate_validity, credentials, source))
         readiness = ProxyReadiness(source, engine, data_plane, status)
         servers = AdminServers(settings, admin_ports, role, parts, source=source, readiness=readiness)
         jobs = (*role.create_jobs(parts), *_common_jobs(settings, role, parts, source))
@@ -178,12 +178,12 @@ def _load_source(source: SnapshotSource) -> None:
         raise StartError(str(error), exit_code=exit_code) from error
 
 
-def _certificate_expiry(credentials: Credentials, source: SnapshotSource) -> float | None:
+def _certificate_validity(credentials: Credentials, source: SnapshotSource) -> tuple[float, float] | None:
     """0 while the proxy waits for its first certificate, and None if it works without one."""
     identity = credentials.identity.current
     if identity is not None:
-        return identity.not_after
-    return 0.0 if source.waiting_for() else None
+        return identity.not_before, identity.not_after
+    return (0.0, 0.0) if source.waiting_for() else None
 
 
 def _common_jobs(settings: ProxySettings, role: Role, parts: ProxyParts, source: SnapshotSource) -> list[Job]:

@@ -45,6 +45,7 @@ from meshd.certs.acme.records import (
 from meshd.certs.acme.schedule import next_query_delay, recommended_time, retry_delay
 from meshd.certs.acme.snapshot import SnapshotAdditions, problem_of_host
 from meshd.certs.acme.storage import StateFiles
+from meshd.certs.expiry import warning_start
 from meshd.certs.spiffe.svid import SecretMaterial, utc_text
 from meshd.certs.tls.contexts import Credential
 from meshd.errors import ConfigError
@@ -283,6 +284,7 @@ class AutomaticCertificates:
                 due_at, task = next_task(record)
                 renewal = certificate.renew_at if task is Task.ASK else due_at
                 row |= {"expires": utc_text(certificate.not_after), "renewal": utc_text(renewal)}
+                row["warning"] = utc_text(warning_start(certificate.not_before, certificate.not_after))
             if failure is not None:
                 row |= {"error": failure.detail, "cause": CAUSES.get(failure.kind, "")}
                 row |= {"failed": utc_text(failure.at), "next_attempt": utc_text(failure.next_at)}

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final
 import attrs
 import trio
 
+from meshd.certs.expiry import warning_start
 from meshd.certs.local.names import needs_local_ca
 from meshd.certs.local.trust import LOCAL_ISSUER
 from meshd.certs.spiffe.svid import SecretMaterial, utc_text
@@ -79,6 +80,11 @@ class LocalCertificates:
             self._hosts_changed.set()
 
     @property
+    def root_pem(self) -> str:
+        """The root; "" until a host needs one."""
+        return "" if self._authority is None else self._authority.root_pem
+
+    @property
     def root_file(self) -> Path:
         """The file that clients must trust."""
         return self.directory.absolute() / ROOT_FILE
@@ -132,10 +138,12 @@ class LocalCertificates:
         """One row for each host, as ``AutomaticCertificates.rows``, with the root that clients need."""
         row = {"issuer": LOCAL_ISSUER}
         if self._authority is not None:
-            row["expires"] = utc_text(self._not_after(self._authority))
+            not_after = self._not_after(self._authority)
+            row["expires"] = utc_text(not_after)
+            row["warning"] = utc_text(warning_start(self._period_start, not_after))
             row["renewal"] = utc_text(self._period_start + RENEWAL_INTERVAL)
             row["root"] = self._authority.root_pem
-            row["root_file"] = str(self.root_file)
+            row["root_file"] = str(self.root_file.absolute())
         if self._problem:
             row["error"] = self._problem
             row["cause"] = f"repair or restore {self.directory}; or remove it, and let clients trust the new root"

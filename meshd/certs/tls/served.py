@@ -21,9 +21,10 @@ from typing import Final, TypeVar
 import attrs
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
-from cryptography.x509.oid import NameOID
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from meshd.caches import put_or_reset
+from meshd.certs.expiry import warning_start
 from meshd.certs.spiffe.svid import utc_text
 from meshd.certs.tls.pinning import covers
 from meshd.certs.x509.crypto import extension, is_ca, issued_by, load_certificates, load_private_key, spki, to_der
@@ -33,14 +34,8 @@ from meshd.certs.x509.verifier import verify_chain
 from meshd.errors import IdentityError
 from meshd.pem import CERTIFICATE, PRIVATE_KEY, pem_problem
 from meshd.text import first_names
-from meshd.units import DAYS
 
 T = TypeVar("T")
-
-EXPIRY_WARNING_PERIOD: Final = 14 * DAYS
-"""Certificates of 90 days are usually renewed 30 days before their end. After 16 more days, the renewal has failed."""
-MISSED_RENEWAL_FRACTION: Final = 0.2
-"""Programs renew a certificate when a third of its lifetime is left. With less than this part, the renewal has failed."""
 
 MAX_NAMES_SHOWN: Final = 5
 """Names of a certificate in one message."""
@@ -60,6 +55,7 @@ class CertificateFault(StrEnum):
     NOT_YET_VALID = "not-yet-valid"
     OTHER_KEY = "other-key"
     OTHER_HOST = "other-host"
+    OTHER_PURPOSE = "other-purpose"
     INCOMPLETE_CHAIN = "incomplete-chain"
     UNUSABLE_ISSUER = "unusable-issuer"
     EXPIRES_SOON = "expires-soon"
@@ -109,8 +105,8 @@ class ServedCertificate:
     """Other chains of the same server (PEM). Clients get them for the hosts for which they are valid."""
     known: tuple[str, ...] = ()
     """Authorities from elsewhere (PEM), for example from other Secrets. They show which intermediates clients need."""
-    renewed: bool = False
-    """Whether a program renews the certificate, so that a short remaining time is normal."""
+    is_client: bool = False
+    """Whether a proxy sends it to servers, for mutual TLS."""
 
 
 def problems_of_certificate(served: ServedCertificate, now: float | None) -> tuple[CertificateProblem, ...]:
@@ -128,6 +124,7 @@ def problems_of_certificate(served: ServedCertificate, now: float | None) -> tup
         *(() if now is None else _time_problems(chain, served, now)),
         *_key_problems(chain, served.key),
         *_host_problems(chain.names, served),
+        *_purpose_problems(chain, served),
         *_chain_problems(chain, served),
     )
     return tuple(sorted(problems, key=lambda each: list(CertificateFault).index(each.fault)))
@@ -197,14 +194,12 @@ class _Lifetime:
     subject: str
     begin: float
     end: float
-    warning_period: float
     is_necessary: bool = True
 
     @classmethod
-    def of(cls, certificate: x509.Certificate, subject: str, *, renewed: bool = False) -> _Lifetime:
+    def of(cls, certificate: x509.Certificate, subject: str) -> _Lifetime:
         begin, end = certificate.not_valid_before_utc.timestamp(), certificate.not_valid_after_utc.timestamp()
-        period = (end - begin) * MISSED_RENEWAL_FRACTION if renewed else EXPIRY_WARNING_PERIOD
-        return cls(subject, begin, end, min(period, EXPIRY_WARNING_PERIOD))
+        return cls(subject, begin, end)
 
     def problems(self, now: float) -> Iterator[CertificateProblem]:
         if not self.is_necessary and not self.begin <= now <= self.end:
@@ -220,7 +215,7 @@ class _Lifetime:
                 f"{self.subject} is not valid yet (only from {utc_text(self.begin)})",
                 "correct the clock of this host or of the CA, or use the previous certificate until then",
             )
-        elif self.end - now < self.warning_period:
+        elif now > warning_start(self.begin, self.end):
             yield CertificateProblem(
                 CertificateFault.EXPIRES_SOON,
                 f"{self.subject} expires soon (at {utc_text(self.end)})",
@@ -234,8 +229,9 @@ class _Chain:
 
     lifetimes: tuple[_Lifetime, ...]
     """Those of the leaf and of the intermediates. Clients use their own copy of a root."""
-    renewed: _Lifetime
-    """That of the leaf, if a program renews it."""
+    server_problem: str
+    client_problem: str
+    """Why its key usages do not allow this side of TLS; "" if they do."""
     expiry: float
     names: tuple[str, ...]
     public_key: bytes
@@ -283,7 +279,8 @@ def _read_chain(pem: str, now: float = 0.0) -> _Chain:
         public_key = b""
     return _Chain(
         lifetimes=(_Lifetime.of(leaf, "it"), *above),
-        renewed=_Lifetime.of(leaf, "it", renewed=True),
+        server_problem=_usage_problem(chain, is_client=False),
+        client_problem=_usage_problem(chain, is_client=True),
         expiry=min([leaf.not_valid_after_utc.timestamp(), *(each.end for each in above)]),
         names=_names(leaf),
         public_key=public_key,
@@ -293,6 +290,36 @@ def _read_chain(pem: str, now: float = 0.0) -> _Chain:
         has_others=len({*PEM_CERTIFICATE.findall(pem)}) > len(chain),
         refusal=_refusal(chain),
     )
+
+
+def _usage_problem(path: Sequence[x509.Certificate], *, is_client: bool) -> str:
+    """OpenSSL and Go also apply the extended key usage of an issuer to the certificates below it."""
+    purpose = ExtendedKeyUsageOID.CLIENT_AUTH if is_client else ExtendedKeyUsageOID.SERVER_AUTH
+    name = "clientAuth" if is_client else "serverAuth"
+    for depth, each in enumerate(path):
+        purposes = extension(each, x509.ExtendedKeyUsage)
+        if purposes is not None and purpose not in purposes:
+            subject = f"the CA {_quoted(each.subject)} above it" if depth else "it"
+            return f"{subject} lacks the extended key usage {name}"
+    usage = extension(path[0], x509.KeyUsage)
+    if usage is None or usage.digital_signature or usage.key_agreement or (usage.key_encipherment and not is_client):
+        return ""
+    return "it lacks the key usage digitalSignature"
+
+
+def _purpose_problems(chain: _Chain, served: ServedCertificate) -> Iterator[CertificateProblem]:
+    if served.is_client and chain.client_problem:
+        yield CertificateProblem(
+            CertificateFault.OTHER_PURPOSE,
+            f"{chain.client_problem}, so servers refuse it as a client certificate",
+            "get a client certificate from a CA that the server trusts; public CAs such as Let's Encrypt issue none",
+        )
+    elif not served.is_client and chain.server_problem:
+        yield CertificateProblem(
+            CertificateFault.OTHER_PURPOSE,
+            f"{chain.server_problem}, so clients refuse it as a server certificate",
+            "request a certificate for TLS servers",
+        )
 
 
 def _refusal(path: Sequence[x509.Certificate]) -> str:
@@ -318,7 +345,7 @@ def _read_public_key(pem: str) -> bytes:
 
 def _time_problems(chain: _Chain, served: ServedCertificate, now: float) -> Iterator[CertificateProblem]:
     leaf, *above = chain.lifetimes
-    yield from (chain.renewed if served.renewed else leaf).problems(now)
+    yield from leaf.problems(now)
     for depth, lifetime in enumerate(above, 1):
         problems = [*lifetime.problems(now)]
         # Many chains differ only in their leaf, and then share the result of OpenSSL.

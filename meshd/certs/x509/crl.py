@@ -18,6 +18,7 @@ from typing import NamedTuple
 
 import attrs
 
+from meshd.certs.expiry import warning_start
 from meshd.certs.spiffe.svid import utc_text
 from meshd.certs.x509.parser import (
     GENERALIZED_TIME,
@@ -32,11 +33,6 @@ from meshd.certs.x509.parser import (
 )
 from meshd.errors import IdentityError, TlsFault
 from meshd.pem import MAX_PEM_SIZE, REVOCATION_LIST, pem_problem
-from meshd.units import DAYS
-
-MAX_WARNING_PERIOD = 14 * DAYS
-WARNING_FRACTION = 0.2
-"""A warning covers this last part of a list's lifetime, as for a certificate that a program renews (``tls/served.py``)."""
 
 _BEGIN = "-----BEGIN X509 CRL-----"
 _BLOCK = re.compile(rf"{_BEGIN}([A-Za-z0-9+/=\s]+)-----END X509 CRL-----")
@@ -67,8 +63,7 @@ class RevocationList:
     @property
     def warns_at(self) -> float:
         """When its renewal seems to have failed."""
-        lifetime = max(0.0, self.next_update - self.this_update)
-        return self.next_update - min(MAX_WARNING_PERIOD, lifetime * WARNING_FRACTION)
+        return warning_start(self.this_update, self.next_update)
 
 
 class ListExpiry(NamedTuple):

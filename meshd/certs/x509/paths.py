@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from meshd.certs.expiry import warning_start
 from meshd.certs.x509.parser import CertificateFields, decode_certificates, leaf_first, read_certificate
 from meshd.certs.x509.verifier import MAX_CANDIDATES, verify_chain
 from meshd.errors import IdentityError
@@ -65,17 +66,23 @@ def fault_of_leaf(pem: str, now: float) -> str:
 
 
 def first_expiry(pem: str, now: float) -> float:
-    """When the first certificate of a chain expires, in seconds since the epoch; 0 if there is none.
+    """When the first certificate of a chain expires, in seconds since the epoch; 0 if there is none."""
+    return min((each.not_after for each in _expiring(pem, now)), default=0.0)
 
-    A root does not count, because clients use their own copy. Nor does an expired certificate that they may not need.
-    """
+
+def first_warning(pem: str, now: float) -> float:
+    """After which time a certificate of a chain expires soon, in seconds since the epoch; 0 if there is none."""
+    return min((warning_start(each.not_before, each.not_after) for each in _expiring(pem, now)), default=0.0)
+
+
+def _expiring(pem: str, now: float) -> list[CertificateFields]:
+    """A root does not count, because clients use their own copy. Nor does an expired certificate that they may not need."""
     try:
         path = [read_certificate(each) for each in used_path(pem, now)]
     except (IdentityError, ValueError):
-        return 0.0
-    ends = (
-        each.not_after
+        return []
+    return [
+        each
         for depth, each in enumerate(path)
         if is_necessary(each, depth) or (not each.is_self_issued and each.not_after >= now)
-    )
-    return min(ends, default=0.0)
+    ]

@@ -16,8 +16,8 @@ from typing import NamedTuple
 
 import attrs
 
+from meshd.certs.expiry import warning_start
 from meshd.certs.tls.served import (
-    EXPIRY_WARNING_PERIOD,
     CertificateFault,
     CertificateProblem,
     ServedCertificate,
@@ -45,7 +45,7 @@ FILES_HINT = "correct the files before the proxy restarts"
 _NO_ROLE = "the service account of the gateway has no Role to list Secrets, so TLS handshakes fail"
 _EMPTY = "there is no certificate in it, because tls.crt is empty or absent, so TLS handshakes fail"
 _NO_REPORT = ReportedCertificate("")
-_DATES = ("expires", "renewal")
+_DATES = ("expires", "warning")
 
 Order = Mapping[str, str]
 """A row of ``meshd cert list``."""
@@ -161,7 +161,7 @@ def _next_date(served: NamedCertificate, now: float) -> float:
         dates = (
             date
             for _, each in certificates_of(served.certificate.chain)
-            for date in (each.not_before, each.not_after - EXPIRY_WARNING_PERIOD, each.not_after)
+            for date in (each.not_before, warning_start(each.not_before, each.not_after), each.not_after)
         )
         return min((date for date in dates if date >= now), default=math.inf)
     return math.inf
@@ -213,12 +213,16 @@ def status_of_certificate(served: NamedCertificate, proxies: tuple[str, ...], no
         if served.is_empty:
             problem, fix = _EMPTY, "put the PEM text of the certificate into tls.crt"
         return CertificateStatus(served.name, ERROR, proxies, certificate.hosts, 0.0, problem, fix, automatic=False)
-    state, problem, fix = next(_problems(served, problems_of_certificate(certificate, now)), (OK, "", ""))
+    problems = problems_of_certificate(certificate, now)
+    state, problem, fix = next(_problems(served, problems), (OK, "", ""))
+    expires_soon = any(each.fault is CertificateFault.EXPIRES_SOON for each in problems)
     try:
         expiry = expiry_of(certificate.chain, now)
     except IdentityError:
         expiry = 0.0
-    return CertificateStatus(served.name, state, proxies, certificate.hosts, expiry, problem, fix, automatic=False)
+    return CertificateStatus(
+        served.name, state, proxies, certificate.hosts, expiry, problem, fix, expires_soon=expires_soon
+    )
 
 
 def _problems(served: NamedCertificate, found: Sequence[CertificateProblem]) -> Iterator[tuple[str, str, str]]:
@@ -226,7 +230,8 @@ def _problems(served: NamedCertificate, found: Sequence[CertificateProblem]) -> 
     yield from ((ERROR, each.message, each.hint) for each in found if each.fatal)
     if served.problem:
         yield ERROR, served.problem, PROXY_HINT
-    yield from ((ERROR, each.message, each.hint) for each in found if each.fault is CertificateFault.OTHER_HOST)
+    misused = (CertificateFault.OTHER_HOST, CertificateFault.OTHER_PURPOSE)
+    yield from ((ERROR, each.message, each.hint) for each in found if each.fault in misused)
     if served.warning:
         yield WARNING, f"the proxy still serves the previous files: {served.warning}", FILES_HINT
     if served.routed:
@@ -264,7 +269,7 @@ def automatic_statuses(
 
 def status_of_order(order: Order, proxies: tuple[str, ...], now: float, reported: str = "") -> CertificateStatus:
     """Return the state of an automatic certificate. ``reported``: why the proxies do not serve it."""
-    expiry, renewal = (datetime.fromisoformat(order[key]).timestamp() if order.get(key) else 0.0 for key in _DATES)
+    expiry, warning = (datetime.fromisoformat(order[key]).timestamp() if order.get(key) else 0.0 for key in _DATES)
     error, state, fix = order.get("error", ""), ERROR, order.get("cause") or "`meshd cert list` shows the order"
     if not expiry and error:
         problem = f"it has not been issued: {error}"
@@ -276,7 +281,7 @@ def status_of_order(order: Order, proxies: tuple[str, ...], now: float, reported
         problem, fix = f"{reported} (at {first_names(proxies, 1)})", PROXY_HINT
     elif error:
         state, problem = WARNING, f"the renewal failed: {error}"
-    elif renewal and now > (renewal + expiry) / 2:
+    elif warning and now > warning:
         state, problem = WARNING, f"it expires soon (at {order['expires']}), and was not renewed"
     else:
         state, problem, fix = OK, "", ""

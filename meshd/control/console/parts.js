@@ -91,7 +91,7 @@ export function callTable(name, calls, names) {
 /** When a certificate expires. */
 export function expiry(until, now) {
   const left = until - now;
-  return h(left < 600 ? "span.bad" : "span", {}, left > 0 ? `${format.dateOf(until)} (in ${format.duration(left)})` : `${format.dateOf(until)} (expired)`);
+  return h(left > 0 ? "span" : "span.bad", {}, left > 0 ? `${format.dateOf(until)} (in ${format.duration(left)})` : `${format.dateOf(until)} (expired)`);
 }
 
 export const serviceLink = (box) => h("a", { href: `#/service/${encodeURIComponent(box.id)}` }, named(box.name));

@@ -9,10 +9,6 @@ from meshd.control.health.lines import Predicate, predicate, report
 from meshd.protocol.messages.health import ERROR, OK, PROXIES, WARNING, Line
 from meshd.protocol.messages.proxy import CertificateStatus
 from meshd.text import format_count
-from meshd.units import DAYS
-
-EXPIRES_SOON: Final = 14 * DAYS
-"""As ``EXPIRY_WARNING_PERIOD`` in ``certs/tls/served.py``, which loads ``cryptography``."""
 
 
 class _CertificateGroup(NamedTuple):
@@ -50,7 +46,7 @@ def _group_of(status: CertificateStatus, now: float) -> _CertificateGroup:
         return _EXPIRED_ORDER if status.automatic else _EXPIRED
     if status.automatic:
         return _NOT_RENEWED
-    return _EXPIRING if now <= status.expiry < now + EXPIRES_SOON else _AT_RISK
+    return _EXPIRING if status.expires_soon else _AT_RISK
 
 
 def check_served_certificates(certificates: Sequence[CertificateStatus], now: float, more: int = 0) -> Iterator[Line]:

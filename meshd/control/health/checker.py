@@ -279,8 +279,8 @@ class Health:
     def _check_ca(self) -> Iterator[Line]:
         authority = self.authority
         signer, root = authority.signer, describe(authority.bundle.roots[0])[0]
-        times = (signer.summary.not_before, signer.summary.not_after, signer.not_after, root.not_after)
-        chain = SigningChain(authority.source.kind, *times, is_root=signer.summary.self_signed)
+        below_root = () if signer.summary.self_signed else signer.validities[:-1]
+        chain = SigningChain(authority.source.kind, (root.not_before, root.not_after), below_root)
         yield from check_chain(chain, self.wall_clock())
         if (begins := max(signer.summary.not_before, root.not_before)) > self.wall_clock():
             text = f"the CA is not valid before {utc_text(begins)}, so proxies refuse all certificates"

@@ -492,6 +492,8 @@ class CertificateStatus:
     fix: str = ""
     automatic: bool = False
     """Whether the control plane orders it."""
+    expires_soon: bool = False
+    """Of a certificate that is not automatic: see ``certs/expiry.py``."""
 
 
 @attrs.frozen

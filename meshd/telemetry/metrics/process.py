@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from meshd.certs.expiry import warning_start
 from meshd.net.owners import process_problems
 from meshd.telemetry.metrics.prometheus import Registry
 
@@ -28,6 +29,10 @@ class ProcessMetrics:
         self._expiry = registry.gauge(
             "meshd_cert_expiry_timestamp_seconds", "When the current certificate expires, in seconds since the epoch."
         )
+        self._warning = registry.gauge(
+            "meshd_cert_warning_timestamp_seconds",
+            "When meshd begins to warn that the current certificate expires, in seconds since the epoch.",
+        )
         self._rejected = registry.counter(
             "meshd_config_rejected_total", "Configurations that were rejected, completely or in part."
         ).labels()
@@ -37,16 +42,17 @@ class ProcessMetrics:
         self._config.clear()
         self._config.labels(version).set(1)
 
-    def follow_certificate(self, not_after: Callable[[], float | None]) -> None:
-        """Read the expiry time of the current certificate (seconds since the epoch) whenever the metrics are read.
+    def follow_certificate(self, validity: Callable[[], tuple[float, float] | None]) -> None:
+        """Read the start and the end of the current certificate (seconds since the epoch) whenever the metrics are read.
 
-        The series does not exist until the first result other than None.
+        The series do not exist until the first result other than None.
         """
 
         def collect() -> None:
-            expiry = not_after()
-            if expiry is not None:
-                self._expiry.labels().set(expiry)
+            times = validity()
+            if times is not None:
+                self._expiry.labels().set(times[1])
+                self._warning.labels().set(warning_start(*times))
 
         self._registry.add_collector(collect)
 

@@ -23,9 +23,10 @@ def secret(
     namespace: str = "default",
     roots: str = "",
     annotations: str = "",
+    **options: object,
 ) -> str:
     """A Secret with a certificate that is valid until ``end`` seconds after ``NOW``."""
-    made = ca.issue(dns=[dns], not_before=NOW - 300 * DAY, not_after=NOW + end)
+    made = ca.issue(dns=[dns], not_before=NOW - 300 * DAY, not_after=NOW + end, **options)
     data = {"tls.crt": made.chain_pem, "tls.key": key or made.key_pem, **({"ca.crt": roots} if roots else {})}
     texts = "".join(f"  {each}: |\n{textwrap.indent(text, '    ')}" for each, text in data.items())
     head = f"metadata: {{name: {name}, namespace: {namespace}, annotations: {{{annotations}}}}}"

@@ -10,6 +10,8 @@ import attrs
 import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.serialization import load_pem_private_key
+from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from meshd.certs.tls.served import (
     CertificateFault,
@@ -58,7 +60,11 @@ def test_a_certificate_that_clients_accept_has_no_problem() -> None:
         (-90 * DAYS, -DAYS, ["expired"]),
         (DAYS, 60 * DAYS, ["not-yet-valid"]),
         (-80 * DAYS, 10 * DAYS, ["expires-soon"]),
-        (0, 3 * DAYS, ["expires-soon"]),
+        (0, 3 * DAYS, []),
+        (-0.7 * DAYS, 0.3 * DAYS, []),
+        (-0.9 * DAYS, 0.1 * DAYS, ["expires-soon"]),
+        (-32 * DAYS, 13 * DAYS, []),
+        (-290 * DAYS, 15 * DAYS, []),
         (-70 * DAYS, 20 * DAYS, []),
     ],
 )
@@ -69,9 +75,34 @@ def test_times(begin: float, end: float, fault: list[str]) -> None:
     assert all(each.fatal is (each.fault != "expires-soon") for each in problems_of_certificate(found, NOW))
 
 
-def test_a_renewed_certificate_expires_soon_only_after_a_missed_renewal() -> None:
-    assert faults(attrs.evolve(served(begin=-DAYS, end=5 * DAYS), renewed=True)) == []
-    assert faults(attrs.evolve(served(begin=-5 * DAYS, end=DAYS), renewed=True)) == ["expires-soon"]
+SERVER, CLIENT = ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH
+
+
+@pytest.mark.parametrize(
+    ("usages", "signs", "as_server", "as_client"),
+    [
+        ((), True, "", ""),
+        ((SERVER, CLIENT), True, "", ""),
+        ((SERVER,), True, "", "clientAuth"),
+        ((CLIENT,), True, "serverAuth", ""),
+        ((), False, "digitalSignature", "digitalSignature"),
+    ],
+)
+def test_the_usages_must_allow_its_side(usages, signs, as_server, as_client):
+    chain = ROOT.issue(dns=HOSTS, usages=usages, digital_signature=signs).chain_pem
+    for is_client, missing in ((False, as_server), (True, as_client)):
+        problems = problems_of_certificate(ServedCertificate(chain=chain, is_client=is_client), None)
+        assert [(each.fault, missing in each.message) for each in problems] == [("other-purpose", True)] * bool(missing)
+
+
+def test_an_issuer_restricts_the_usages_below_it():
+    issuer = ROOT.issue(common_name="Servers only", usages=(SERVER,), is_ca=True)
+    certificate = x509.load_pem_x509_certificate(issuer.chain_pem.encode())
+    key = load_pem_private_key(issuer.key_pem.encode(), None)
+    chain = attrs.evolve(ROOT, certificate=certificate, key=key, chain_pem=issuer.chain_pem).issue(dns=HOSTS).chain_pem
+    assert faults(ServedCertificate(chain=chain), None) == []
+    (problem,) = problems_of_certificate(ServedCertificate(chain=chain, is_client=True), None)
+    assert problem.message.startswith("the CA 'CN=Servers only' above it lacks the extended key usage clientAuth")
 
 
 def test_an_expired_intermediate_is_named() -> None:

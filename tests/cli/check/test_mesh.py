@@ -161,7 +161,9 @@ def test_certificates_for_clients_outside_the_mesh() -> None:
     bad = CertificateStatus(
         "Secret edge/old", "error", ("gw.edge",), expiry=NOW - 1, problem="it has expired", fix="renew it"
     )
-    soon = CertificateStatus("Secret edge/soon", "warning", ("gw.edge",), expiry=NOW + DAYS, problem="it expires soon")
+    soon = CertificateStatus(
+        "Secret edge/soon", "warning", ("gw.edge",), expiry=NOW + DAYS, problem="it expires soon", expires_soon=True
+    )
     assert list(check_served_certificates((), NOW)) == []
     (line,) = check_served_certificates((good, good), NOW)
     assert (line.state, line.text) == (OK, "2 certificates for clients outside the mesh are all valid")

@@ -5,9 +5,10 @@ from __future__ import annotations
 import pytest
 
 from meshd.certs.spiffe.svid import utc_text
-from meshd.certs.tls.served import EXPIRY_WARNING_PERIOD, ServedCertificate
+from meshd.certs.tls.served import ServedCertificate
+from meshd.certs.x509.paths import first_warning
 from meshd.control.api.served_certs import NamedCertificate, name_of_file, status_of_certificate, status_of_order
-from meshd.control.health.certificates import EXPIRES_SOON, check_served_certificates
+from meshd.control.health.certificates import check_served_certificates
 from meshd.control.health.proxies import check_nodes
 from meshd.protocol.messages.proxy import CertificateStatus, NodesResponse
 from meshd.units import DAYS
@@ -51,6 +52,12 @@ def test_automatic_certificates(end: float | None, error: str, state: str, text:
     [
         ({"end": -1}, "error", "has expired", "put a renewed certificate"),
         ({"end": 3}, "warning", "expires soon", "put a renewed certificate"),
+        (
+            {"begin": -1, "end": 3, "warning": "the key is empty"},
+            "warning",
+            "may cause TLS errors",
+            "correct the files",
+        ),
         ({"begin": 1}, "error", "causes TLS errors", "correct the clock"),
         ({"host": "other.example.com"}, "error", "causes TLS errors", "subjectAltName"),
         ({"warning": "the key is empty"}, "warning", "may cause TLS errors", "correct the files"),
@@ -73,5 +80,13 @@ def test_each_cause_has_its_own_line() -> None:
     ]
 
 
-def test_the_period_is_that_of_the_analysis() -> None:
-    assert EXPIRES_SOON == EXPIRY_WARNING_PERIOD
+@pytest.mark.parametrize("lifetime", [1, 160 / 24, 45, 90, 398])
+@pytest.mark.parametrize("used", [0, 0.7, 0.79, 0.81, 0.9, 0.99])
+def test_the_check_and_the_metric_warn_at_the_same_time(lifetime, used):
+    begin, end = NOW - used * lifetime * DAYS, NOW + (1 - used) * lifetime * DAYS
+    chain = CA.issue(dns=(HOST,), not_before=begin, not_after=end).chain_pem
+    judge = status_of_certificate(NamedCertificate("Secret a/b", ServedCertificate(chain=chain)), ("gw",), NOW)
+    warning = first_warning(chain, NOW)
+    ordered = status_of_order({"host": HOST, "expires": utc_text(end), "warning": utc_text(warning)}, ("gw",), NOW)
+    expected = used > 0.8 and end - NOW < 14 * DAYS
+    assert (judge.state == "warning", ordered.state == "warning", warning < NOW) == (expected,) * 3

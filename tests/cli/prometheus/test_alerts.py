@@ -47,8 +47,8 @@ class Machine:
         return self.stack.enter_context(running(self.home, *arguments))
 
     def control(self, name, *flags):
-        """Its own root and its certificates expire soon."""
-        directory, root = self.home / name, make_root("cluster.local", time.time(), lifetime=20 * DAYS)
+        """Its root expires soon, and its short certificates do not."""
+        directory, root = self.home / name, make_root("cluster.local", time.time() - 180 * DAYS, lifetime=200 * DAYS)
         arguments = control_arguments(directory)
         (directory / "ca.pem").write_text(root.certificate_pem)
         (directory / "key.pem").touch(0o600)
@@ -119,7 +119,9 @@ def test_the_alerts_about_visitors_and_proxies(machine, tmp_path):
     machine.run("publish", "shop", "127.0.0.1", "--no-wait")
     machine.monitor()
     machine.prometheus.scraped(4)
-    machine.expect("RootCertificateExpires", "CertificateNotRenewed", "CheckWarning")
+    machine.expect("RootCertificateExpires", "CheckWarning")
+    assert "CertificateNotRenewed" not in machine.firing()
+    assert machine.prometheus.by("meshd_cert_warning_timestamp_seconds > time()", "job")
     assert machine.firing().isdisjoint({*VISITOR_ALERTS, "Incident", "ProxyDown", "ServiceDown", "ServiceGone"})
 
     url = f"http://127.0.0.1:{public}/"
@@ -151,7 +153,7 @@ def test_the_alerts_about_visitors_and_proxies(machine, tmp_path):
     machine.expect("ServiceGone", "ProxyDown")
     control.kill()
     machine.expect("ControlPlaneDown")
-    assert machine.fired == machine.shipped - STORE_ALERTS
+    assert machine.fired == machine.shipped - STORE_ALERTS - {"CertificateNotRenewed"}
 
 
 @pytest.mark.skipif(etcd.ETCD is None, reason="there is no etcd on PATH")

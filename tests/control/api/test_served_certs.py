@@ -91,8 +91,8 @@ def test_one_of_two_gateways_does_not_serve_a_valid_secret() -> None:
     ]
 
 
-def dates(expires: float, renewal: float = -1) -> dict[str, str]:
-    return {"expires": utc_text(NOW + expires * DAYS), "renewal": utc_text(NOW + renewal * DAYS)}
+def dates(expires: float, warning: float = 1) -> dict[str, str]:
+    return {"expires": utc_text(NOW + expires * DAYS), "warning": utc_text(NOW + warning * DAYS)}
 
 
 @pytest.mark.parametrize(

@@ -23,7 +23,7 @@ http.server.ThreadingHTTPServer((sys.argv[1], int(sys.argv[2])), Handler).serve_
 def expiring_certificate(namespace: str) -> str:
     """A Gateway for port 443 whose certificate is valid for three more days."""
     now = time.time()
-    period = {"not_before": now - DAY, "not_after": now + 3 * DAY}
+    period = {"not_before": now - 87 * DAY, "not_after": now + 3 * DAY}
     identity = make_ca(**period).issue(None, dns=("old.test",), **period)
     data = {"tls.crt": identity.chain_pem, "tls.key": identity.key_pem}
     secret = {

@@ -78,8 +78,8 @@ EXPIRES_SOON: Final = Code(
     "MD0141",
     "CertificateExpiresSoon",
     Level.WARNING,
-    "A certificate expires in less than two weeks. If cert-manager renews it, the renewal has failed. A revocation "
-    "list is reported in the last fifth of its lifetime, for at most two weeks.",
+    "A certificate or a revocation list is in the last fifth of its lifetime, and expires within two weeks. If a "
+    "program renews it, the renewal has failed.",
     "Renew the certificate or list before that time. Gateways use the new one without a restart.",
 )
 OTHER_HOST: Final = Code(
@@ -105,19 +105,25 @@ UNUSABLE_ISSUER: Final = Code(
     "unless they trust that CA or one below it directly. This is usual for the old cross-signed copy of a root.",
     "Remove a cross-signed copy that your clients do not need. Otherwise get the current chain from your CA.",
 )
+OTHER_PURPOSE: Final = Code(
+    "MD0350",
+    "CertificateOfOtherPurpose",
+    Level.WARNING,
+    "The key usages of a certificate, or of a CA above it, do not allow its side of TLS. A gateway's certificate needs "
+    "serverAuth, and a client certificate for MUTUAL needs clientAuth. Nearly all peers refuse it.",
+    "Request a certificate with this usage. Public CAs such as Let's Encrypt issue no client certificates.",
+)
 
 
 FAULT_CODES: Final = {
     "expires-soon": EXPIRES_SOON,
     "other-host": OTHER_HOST,
+    "other-purpose": OTHER_PURPOSE,
     "incomplete-chain": INCOMPLETE_CHAIN,
     "unusable-issuer": UNUSABLE_ISSUER,
 }
 """The codes of faults. All others make a certificate unusable."""
 SERVER_CODES: Final = (UNUSABLE, *FAULT_CODES.values())
-
-RENEWAL_ANNOTATION: Final = "cert-manager.io/certificate-name"
-"""The annotation of Secrets whose certificate a program renews."""
 
 TERMINATING_MODES: Final = frozenset({ServerTLSmode.SIMPLE, ServerTLSmode.MUTUAL, ServerTLSmode.OPTIONAL_MUTUAL})
 
@@ -161,7 +167,6 @@ class KeyPair:
     name: str
     chain: str
     key: str = attrs.field(repr=False)
-    renewed: bool = False
 
 
 @attrs.frozen(eq=False)
@@ -198,7 +203,7 @@ class CertificateLookup:
         secret: Secret = document.resource
         certificate, key = value_of(secret, "tls.crt", "cert"), value_of(secret, "tls.key", "key")
         name = f"the Secret {document.namespace}/{document.name}"
-        return KeyPair(name, certificate, key, RENEWAL_ANNOTATION in document.annotations)
+        return KeyPair(name, certificate, key)
 
     def of_files(self, certificate: str, key: str) -> KeyPair | None:
         """The certificate of files; None if this machine does not have them."""
@@ -206,7 +211,13 @@ class CertificateLookup:
         return KeyPair(f"the file {certificate}", text, self.context.read_file(key) if key else "") if text else None
 
     def problems(
-        self, path: Path, served: KeyPair, hosts: tuple[str, ...] = (), others: tuple[str, ...] = ()
+        self,
+        path: Path,
+        served: KeyPair,
+        hosts: tuple[str, ...] = (),
+        others: tuple[str, ...] = (),
+        *,
+        is_client: bool = False,
     ) -> Iterator[Problem]:
         """The problems of a certificate with a key, in the form of findings."""
         from meshd.certs.tls.served import ServedCertificate, problems_of_certificate
@@ -218,7 +229,7 @@ class CertificateLookup:
             hosts=hosts,
             others=others,
             known=self.issuers_of(served.chain),
-            renewed=served.renewed,
+            is_client=is_client,
         )
         problems = problems_of_certificate(certificate, self.context.now.timestamp())
         yield from (_certificate_problem(path, served.name, each) for each in problems)
@@ -404,7 +415,7 @@ def _check_authority_files(
 )
 @for_each(KubernetesGateway, ListenerSet)
 def check_listener_certificates(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
-    """Finds certificates of the Gateway API that clients refuse."""
+    """Finds certificates of the Gateway API that clients or backends refuse."""
     lookup = CertificateLookup(context)
     for index, listener in enumerate(document.resource.listeners if context.now is not None else ()):
         key_pairs: list[tuple[Path, KeyPair]] = []
@@ -415,6 +426,13 @@ def check_listener_certificates(context: AnalyzerContext, document: Document) ->
                 field_path = ("spec", "listeners", index, "tls", "certificateRefs", position)
                 key_pairs.append((field_path, lookup.of_secret(secret)))
         yield from _server_problems(lookup, key_pairs, (listener.hostname,) if listener.hostname else ())
+    tls = document.resource.tls if isinstance(document.resource, KubernetesGateway) else None
+    reference = tls.backend.clientCertificateRef if tls is not None and tls.backend is not None else None
+    if reference is not None and reference.kind == "Secret" and context.now is not None:
+        secret = lookup.secret(f"{reference.namespace or document.namespace}/{reference.name}")
+        if secret is not None and not secret_problem(secret.resource, context.now):
+            path = ("spec", "tls", "backend", "clientCertificateRef")
+            yield from lookup.problems(path, lookup.of_secret(secret), is_client=True)
 
 
 @analyzer(
@@ -422,6 +440,7 @@ def check_listener_certificates(context: AnalyzerContext, document: Document) ->
     "servers accept the certificates of DestinationRules, and CA certificates have not expired",
     UNUSABLE,
     EXPIRES_SOON,
+    OTHER_PURPOSE,
     INCOMPLETE_CHAIN,
     UNUSABLE_ISSUER,
 )
@@ -449,13 +468,13 @@ def _check_client_tls(
         secret = lookup.secret(tls.credentialName, document.namespace)
         if secret is not None and tls.mode is ClientTLSmode.MUTUAL:
             from_secret = lookup.of_secret(secret)
-            yield from lookup.problems(field_path, from_secret) if from_secret.chain else ()
+            yield from lookup.problems(field_path, from_secret, is_client=True) if from_secret.chain else ()
         if not tls.insecureSkipVerify:
             yield from _check_authorities(lookup, field_path, tls.credentialName, (document.namespace,))
         return
     key_pair = lookup.of_files(tls.clientCertificate, tls.privateKey) if tls.mode is ClientTLSmode.MUTUAL else None
     if key_pair is not None:
-        yield from lookup.problems((*path, "clientCertificate"), key_pair)
+        yield from lookup.problems((*path, "clientCertificate"), key_pair, is_client=True)
     if not tls.insecureSkipVerify:
         yield from _check_authority_files(lookup, path, tls)
 

@@ -1,4 +1,4 @@
-"""The metric for the end of the certificates that a proxy serves to clients outside the mesh.
+"""The metrics for the end of the certificates that a proxy serves to clients outside the mesh.
 
 Only proxies that serve such certificates load this module.
 """
@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from meshd.certs.x509.paths import first_expiry
+from meshd.certs.x509.paths import first_expiry, first_warning
 from meshd.protocol.snapshot.root import ACME_CERTIFICATE, ACME_CHALLENGE, FILE_CERTIFICATE
 from meshd.telemetry.metrics.prometheus import Registry
 
@@ -26,6 +26,11 @@ class ServedCertificateMetrics:
             "When a certificate for clients outside the mesh expires, in seconds since the epoch. 0 if it is missing.",
             ("certificate",),
         )
+        self._warning = registry.gauge(
+            "meshd_served_certificate_warning_timestamp_seconds",
+            "When meshd begins to warn that this certificate expires, in seconds since the epoch. 0 if it is missing.",
+            ("certificate",),
+        )
 
     def adopt(self, names: Sequence[str]) -> None:
         """The proxy now serves the certificates with these names (``Snapshot.served_certificates``)."""
@@ -34,12 +39,13 @@ class ServedCertificateMetrics:
         self._names = names
         # Only the authority sees the certificate of a challenge, and only for some seconds.
         served = {display_name(each): each for each in names if not each.startswith(ACME_CHALLENGE)}
-        self._expiry.forget(lambda labels: labels[0] not in served)
-        for shown, name in served.items():
-            self._expiry.labels(shown).follow(partial(self._read, name))
+        for gauge, time_of in ((self._expiry, first_expiry), (self._warning, first_warning)):
+            gauge.forget(lambda labels: labels[0] not in served)
+            for shown, name in served.items():
+                gauge.labels(shown).follow(partial(self._read, time_of, name))
 
-    def _read(self, name: str) -> float:
-        return first_expiry(self._chain_of(name), self._wall_clock())
+    def _read(self, time_of: Callable[[str, float], float], name: str) -> float:
+        return time_of(self._chain_of(name), self._wall_clock())
 
 
 def display_name(name: str) -> str:

@@ -11,15 +11,11 @@ from typing import Final
 
 import attrs
 
-from meshd.certs.renewal import Rotation
+from meshd.certs.expiry import MAX_ROOT_WARNING_PERIOD, warning_start
 from meshd.durations import describe_duration
 from meshd.protocol.messages.health import CONTROL, ERROR, OK, WARNING, Line
 from meshd.units import DAYS
 
-ROOT_WARNING_PERIOD: Final = 30 * DAYS
-"""All proxies must learn a new root before it can sign, so its warning comes early."""
-CA_WARNING_PERIOD: Final = 14 * DAYS
-"""The same as for the certificates of gateways. cert-manager renews a certificate earlier than this."""
 ERROR_PERIOD: Final = 1 * DAYS
 
 ROOT: Final = "the root certificate of the mesh"
@@ -38,31 +34,38 @@ EXPIRED_HINTS: Final = {
 }
 
 
+Validity = tuple[float, float]
+"""The start and the end of a certificate, in seconds since the epoch."""
+
+
 @attrs.frozen
 class SigningChain:
-    """The times of the signing CA, in seconds since the epoch."""
+    """The times of the signing CA."""
 
     source: str
     """``own``, ``files`` or ``vault``."""
-    begins: float
-    ends: float
-    chain_ends: float
-    """When the first certificate from the CA to its root expires."""
-    root_ends: float
-    is_root: bool = False
+    root: Validity
+    below_root: tuple[Validity, ...] = ()
+    """The signing CA first, and then each issuer. It is empty if the root signs."""
 
 
 def check_chain(chain: SigningChain, now: float) -> Iterator[Line]:
     """Yield a line for the root, and one for a CA below it."""
-    yield _check_expiry(ROOT, chain.root_ends - now, ROOT_WARNING_PERIOD, chain.source)
-    if chain.chain_ends < min(chain.ends, chain.root_ends):
-        yield _check_expiry(INTERMEDIATE, chain.chain_ends - now, CA_WARNING_PERIOD, chain.source)
-    if chain.is_root or chain.ends >= chain.root_ends:
+    root_ends = chain.root[1]
+    yield _check_expiry(ROOT, root_ends, warning_start(*chain.root, MAX_ROOT_WARNING_PERIOD), now, chain.source)
+    if not chain.below_root:
         return
-    left = chain.ends - now
+    (begins, ends), *between = chain.below_root
+    earlier = [each for each in between if each[1] < min(ends, root_ends)]
+    if earlier:
+        first = min(earlier, key=lambda each: each[1])
+        yield _check_expiry(INTERMEDIATE, first[1], warning_start(*first), now, chain.source)
+    if ends >= root_ends:
+        return
+    left, warns_at = ends - now, warning_start(begins, ends)
     if chain.source != "vault":
-        yield _check_expiry(CA, left, CA_WARNING_PERIOD, chain.source)
-    elif left < Rotation().alarm * (chain.ends - chain.begins):
+        yield _check_expiry(CA, ends, warns_at, now, chain.source)
+    elif now > warns_at:
         when = f"expires in {describe_duration(left)}" if left > 0 else "has expired"
         yield Line(CONTROL, ERROR, f"{CA} {when}, and Vault has not renewed it", hint=EXPIRED_HINTS["vault"])
     else:
@@ -75,10 +78,11 @@ def expired_line(name: str, source: str) -> Line:
     return Line(CONTROL, ERROR, f"{name} has expired", hint=f"{hint}; then the other machines must join again")
 
 
-def _check_expiry(name: str, left: float, soon: float, source: str) -> Line:
+def _check_expiry(name: str, ends: float, warns_at: float, now: float, source: str) -> Line:
+    left = ends - now
     if left <= 0:
         return expired_line(name, source)
-    if left >= soon:
+    if now <= warns_at:
         return Line(CONTROL, OK, f"{name} is valid for {describe_duration(left)}")
     text = f"{name} expires in {describe_duration(left)}; then all connections in the mesh fail"
     return Line(CONTROL, ERROR if left < ERROR_PERIOD else WARNING, text, hint=EXPIRY_HINTS[source])

@@ -6,6 +6,7 @@ import textwrap
 from pathlib import Path
 
 import pytest
+from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from meshd.analysis.analyzers.cert_files import read_certificates_and_keys
 from meshd.analysis.analyzers.context import AnalyzerContext, AnalyzerFunction
@@ -69,11 +70,16 @@ def test_the_running_mesh_reports_it_too() -> None:
     assert [each.code for each in analyze(documents) if each.code == "IST0161"] == []
 
 
-def test_a_renewed_certificate_is_not_soon_over() -> None:
-    assert codes(check_gateway_certificates, gateway(), secret(end=10 * DAY)) == ["MD0141"]
-    renewed = "cert-manager.io/certificate-name: cert"
-    assert codes(check_gateway_certificates, gateway(), secret(end=70 * DAY, annotations=renewed)) == []
-    assert codes(check_gateway_certificates, gateway(), secret(end=5 * DAY, annotations=renewed)) == ["MD0141"]
+def test_a_certificate_that_is_only_for_servers() -> None:
+    public = secret(usages=(ExtendedKeyUsageOID.SERVER_AUTH,))
+    assert codes(check_gateway_certificates, gateway(), public) == []
+    mutual = rule("{host: a.example.com, trafficPolicy: {tls: {mode: MUTUAL, credentialName: cert}}}")
+    assert codes(check_client_certificates, mutual, public) == ["MD0350"]
+    spec = "{gatewayClassName: istio, listeners: [{name: a, port: 80, protocol: HTTP}], tls: {backend: BACKEND}}"
+    door = resource("Gateway", "door", spec.replace("BACKEND", "{clientCertificateRef: {name: cert}}"))
+    door = door.replace("networking.istio.io", "gateway.networking.k8s.io")
+    assert codes(check_listener_certificates, door, public) == ["MD0350"]
+    assert codes(check_listener_certificates, door, secret()) == []
 
 
 def test_a_secret_of_another_namespace() -> None:

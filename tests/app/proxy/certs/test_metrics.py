@@ -23,7 +23,7 @@ def chain(days: float) -> str:
 
 def lines(registry: Registry) -> list[str]:
     page = "".join(line for family in registry.families for block in family.blocks() for line in block)
-    return [each for each in page.splitlines() if each.startswith("meshd_served_certificate")]
+    return [each for each in page.splitlines() if each.startswith("meshd_served_certificate_expiry")]
 
 
 def test_the_metric_follows_renewed_and_removed_certificates() -> None:

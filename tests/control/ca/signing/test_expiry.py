@@ -11,15 +11,17 @@ from meshd.units import DAYS
 FAR = 3000.0
 
 
-def problems(source: str, ca: float, root: float = FAR, *, between: float = FAR, age: float = 1) -> list[Line]:
+def problems(source: str, ca: float, root: float = FAR, *, between: float = FAR, age: float = 300) -> list[Line]:
     """The times are days from now."""
-    chain = SigningChain(source, -age * DAYS, ca * DAYS, min(ca, between, root) * DAYS, root * DAYS, source == "own")
+    below_root = () if source == "own" else ((-age * DAYS, ca * DAYS), (-age * DAYS, between * DAYS))
+    chain = SigningChain(source, (-age * DAYS, root * DAYS), below_root)
     return [line for line in check_chain(chain, 0.0) if line.state != "ok"]
 
 
 def test_enough_time_is_no_problem() -> None:
     assert problems("own", 31, 31) == problems("files", 15) == []
     assert problems("vault", 3.4, age=3.6) == problems("vault", 0.02, age=0.02) == []
+    assert problems("files", 0.4, age=0.6) == problems("own", 20, 20, age=1) == []
 
 
 @pytest.mark.parametrize(
