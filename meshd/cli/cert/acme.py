@@ -51,7 +51,7 @@ def trust_instructions(row: Mapping[str, str]) -> str:
     if not _has_content(Path(path), row["root"]) or "SUDO_USER" in os.environ:
         path = SAVED_ROOT
         introduction = f"Save its root with `meshd cert local-ca > {path}`, and let clients trust it once:"
-    return f"{introduction}\n{trust_text(path, sys.platform)}"
+    return f"{introduction}\n{trust_text(row['root'], path, sys.platform)}"
 
 
 def _has_content(path: Path, text: str) -> bool:

@@ -385,10 +385,12 @@ def local_ca(
     owners = find_local_roots(gateway, control)
     if not owners:
         raise MeshdError("no site uses the local CA: publish one, as in `meshd publish SERVICE https://shop.localhost`")
-    print("".join(owners), end="")
+    roots = "".join(owners)
+    print(roots, end="")
     if len(owners) > 1:
         print_message(f"{' and '.join(owners.values())} have separate roots, and browsers import one from a file")
-    print_message(f"save this as {SAVED_ROOT}, and let clients trust it once:\n{trust_text(SAVED_ROOT, sys.platform)}")
+    commands = trust_text(roots, SAVED_ROOT, sys.platform)
+    print_message(f"save this as {SAVED_ROOT}, and run these commands once in its directory:\n{commands}")
 
 
 @app.command("retry")

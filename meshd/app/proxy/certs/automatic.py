@@ -122,7 +122,8 @@ class SnapshotCertificates:
 
     def _log_trust(self) -> None:
         logger.info("local names have certificates from meshd's local CA, whose root clients must trust once")
-        for client, command in trust_commands(str(self._local.root_file), sys.platform).items():
+        path = str(self._local.root_file.absolute())
+        for client, command in trust_commands(self._local.root_pem, path, sys.platform).items():
             # The fields at the end of a log line become a part of the comment, so users can copy the rest.
             logger.info("  %s  # %s", command, client)
 
