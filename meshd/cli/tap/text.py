@@ -25,6 +25,8 @@ Zone = tzinfo | None
 SHORT_ID_LENGTH: Final = 8
 """Characters of a request ID: enough to find it among the recorded ones."""
 _INDENT: Final = " " * 13
+_LOCAL_PORT: Final = re.compile(r"(?:127\.[0-9.]+|\[::1\]|localhost):[0-9]+")
+_BIND_LISTENER: Final = re.compile(r"bind_(.+)_([0-9]+)")
 _MIN_WIDTH: Final = 60
 _POLICY: Final = re.compile(r"ns\[([^\]]*)\]-policy\[([^\]]*)\]")
 TABLE_HEADER: Final = f"{'TIME':8} {'ID':{SHORT_ID_LENGTH}} {'PROXY':12} {'DIR':3} {'STATUS':7} {'MS':>5} REQUEST"
@@ -65,7 +67,7 @@ def record_line(proxy: str, record: Record, width: int, zone: Zone = UTC) -> str
     status = " ".join(filter(None, [str(record["status"] or "-"), ",".join(record["flags"])]))
     text = printable(
         f"{_format_start_time(record, zone)[:8]} {record['id'][:SHORT_ID_LENGTH] or '-':{SHORT_ID_LENGTH}} {_truncate(proxy, 12) if width else proxy:12}"
-        f" {_DIRECTIONS.get(record['direction'], '-'):3} {status:7} {record['duration_ms']:5.0f} {request_summary(record)}"
+        f" {_DIRECTIONS.get(record['direction'], '-'):3} {status:7} {record['duration_ms']:5.0f} {request_summary(proxy, record)}"
     )
     return _truncate(text, max(width, _MIN_WIDTH)) if width else text
 
@@ -83,12 +85,23 @@ def _format_start_time(record: Record, zone: Zone) -> str:
     return datetime.fromisoformat(record["began"]).astimezone(zone).strftime("%H:%M:%S.%f")[:12]
 
 
-def request_summary(record: Record) -> str:
+def request_summary(proxy: str, record: Record) -> str:
     """``GET reviews:9080/reviews/0``, or the destination of a connection."""
     if record["method"]:
-        return f"{record['method']} {record['authority']}{record['path']}"
+        return f"{record['method']} {_called_host(proxy, record)}{record['path']}"
     cluster = "" if record["cluster"] in SPECIAL else record["cluster"]
     return f"TCP {cluster_text(record['authority'] or cluster) or record['local']}"
+
+
+def _called_host(proxy: str, record: Record) -> str:
+    """The Host header. If that is only a local port of the caller's sidecar, the service behind it."""
+    authority: str = record["authority"]
+    if not _LOCAL_PORT.fullmatch(authority):
+        return authority
+    if bind := _BIND_LISTENER.fullmatch(record["listener"]):
+        return f"{bind[1]}:{bind[2]}".removesuffix(":80")
+    is_from_mesh = record["direction"] == "inbound" and (record["principal"] or record["caller"])
+    return proxy.rpartition("/")[2] if is_from_mesh else authority
 
 
 def _truncate(text: str, width: int) -> str:
@@ -105,7 +118,7 @@ def request_details(
 ) -> Iterator[str]:
     """A summary, the details hop by hop, and the conclusions. ``hops`` are in order."""
     first = hops[0].record
-    yield from _wrap_fact("", request_summary(first), width)
+    yield from _wrap_fact("", request_summary(hops[0].proxy, first), width)
     yield printable(f"request {first['id'] or '-'}{f', trace {trace}' if (trace := first['trace']) else ''}")
     yield ""
     for sentence in _summary_lines(hops):
@@ -123,7 +136,7 @@ def request_details(
             f"{number}. {hop.proxy}{direction}, at {_format_start_time(record, zone)} for {describe_milliseconds(record['duration_ms'])}",
             width,
         )
-        for name, text in _details(record):
+        for name, text in _details(hop.proxy, record):
             if text:
                 yield from _wrap_fact(f"   {name:10}", text, width)
     for conclusion in conclusions:
@@ -153,12 +166,13 @@ def _outcome(record: Record) -> str:
     return str(record["status"]) if record["status"] else "no response"
 
 
-def _details(record: Record) -> Iterator[tuple[str, str]]:
+def _details(proxy: str, record: Record) -> Iterator[tuple[str, str]]:
     """The facts of a hop in their order in time; "" where there is nothing."""
     caller = record["principal"] or record["caller"]
     yield "from", f"{record['client']}{f' ({caller})' if caller else ''}{', mutual TLS' if record['mtls'] else ''}"
     changed = record["sent_path"] != record["path"]
-    yield "request", request_summary(record) + (f", forwarded as {record['sent_path']}" if changed else "")
+    yield "request", request_summary(proxy, record) + (f", forwarded as {record['sent_path']}" if changed else "")
+    yield "host", record["authority"] if _called_host(proxy, record) != record["authority"] else ""
     yield "policy", record["allowed_by"]
     yield "filter", f"{record['answered_by']} responded instead of the service" if record["answered_by"] else ""
     rule = f" rule {record['rule']}" if record["rule"] >= 0 else ""

@@ -16,9 +16,18 @@ const began = ({ record }) => record.ended - record.duration_ms / 1000;
 /** The records, each with its proxy. */
 const flat = (answer) => answer.proxies.flatMap((proxy) => proxy.requests.map((record) => ({ proxy, record })));
 
+/** As `_called_host` of `meshd tap`: the service in place of a local port of the caller's sidecar. */
+function calledHost(proxy, { authority, listener, direction, principal, caller }) {
+  if (!/^(127\.[0-9.]+|\[::1\]|localhost):[0-9]+$/.test(authority)) return authority;
+  const bind = /^bind_(.+)_([0-9]+)$/.exec(listener);
+  if (bind) return `${bind[1]}:${bind[2]}`.replace(/:80$/, "");
+  return direction === "inbound" && (principal || caller) ? proxy.workload || proxy.name : authority;
+}
+
 /** As `request_summary` of `meshd tap`. Only clusters of services and ports have "|" in their names. */
-function what({ method, authority, path, cluster, local }) {
-  return method ? `${method} ${authority}${path}` : `TCP ${format.readable(authority || (cluster.includes("|") ? cluster : local))}`;
+function what(proxy, record) {
+  const { method, authority, path, cluster, local } = record;
+  return method ? `${method} ${calledHost(proxy, record)}${path}` : `TCP ${format.readable(authority || (cluster.includes("|") ? cluster : local))}`;
 }
 
 /** "bad" for server errors, "fair" for other errors, which may be intended. */
@@ -124,7 +133,7 @@ function rows(answer) {
     found.length
       ? table("Last minute", ["Time", "Status", "Request", "Proxy", "Direction", "#Duration"], found.map(({ proxy, record }) => [
         h("span.code", {}, format.timeOf(record.ended)), statusOf(record),
-        record.id ? h("a", { href: `#/requests/${encodeURIComponent(record.id)}` }, named(what(record))) : named(what(record)),
+        record.id ? h("a", { href: `#/requests/${encodeURIComponent(record.id)}` }, named(what(proxy, record))) : named(what(proxy, record)),
         h("span.proxy", {}, named(proxy.workload || proxy.name)), record.direction, format.milliseconds(record.duration_ms),
       ]))
       : h("section.card", {}, h("p", {}, Object.values(chosen).some(Boolean)
@@ -164,7 +173,7 @@ function hopDetails(hops, missing) {
   const deciding = [...new Map(reasons.map((each) => [each.join(), each])).values()];
   const whole = { begin: began(hops[0]), end: Math.max(...hops.map(({ record }) => record.ended)) };
   return [
-    h("header.title", {}, h("h1", {}, named(what(first))), h("p.code", {}, named(first.id))),
+    h("header.title", {}, h("h1", {}, named(what(hops[0].proxy, first))), h("p.code", {}, named(first.id))),
     h(`section.card.finding.${stateOf(first) || (deciding.length ? "fair" : missing.length ? "uncertain" : "good")}`, {},
       h("h2", {}, statusOf(first), ` after ${format.milliseconds(first.duration_ms)}`),
       deciding.map(([proxy, reason]) => h("p", {}, h("strong", {}, named(proxy)), ": ", named(format.readable(reason))))),
@@ -185,14 +194,14 @@ function hopOf(hop, { begin, end }) {
   return h("details", { open: decides(hop) },
     h("summary", {},
       h("span.who", {}, named(proxy.workload || proxy.name), proxy.kind !== "gateway" && h("span.hint", {}, ` ${record.direction}`)),
-      h("span.asked", {}, named(what(record))), statusOf(record), h("span.track", { "aria-hidden": "true" }, bar),
+      h("span.asked", {}, named(what(proxy, record))), statusOf(record), h("span.track", { "aria-hidden": "true" }, bar),
       h("span.number", {}, format.milliseconds(record.duration_ms))),
-    h("ul.steps", {}, facts(record).filter(([, fact]) => fact).map(([name, fact]) => h("li.seen", {}, h("span.what", {}, name), h("span.because", {}, named(fact))))),
+    h("ul.steps", {}, facts(hop).filter(([, fact]) => fact).map(([name, fact]) => h("li.seen", {}, h("span.what", {}, name), h("span.because", {}, named(fact))))),
   );
 }
 
 /** The details of a hop in chronological order. */
-function facts(record) {
+function facts({ proxy, record }) {
   const caller = record.principal || record.caller;
   const rule = record.rule >= 0 ? `, rule ${record.rule}` : "";
   const sure = record.upstream_mtls ? ", mutual TLS" : "";
@@ -200,7 +209,8 @@ function facts(record) {
   return [
     ["Time", `${format.timeOf(record.ended - record.duration_ms / 1000)}, for ${format.milliseconds(record.duration_ms)}`],
     ["From", `${record.client}${caller ? ` (${caller})` : ""}${record.mtls ? ", mutual TLS" : ""}`],
-    ["Request", `${what(record)}${record.sent_path === record.path ? "" : `, forwarded as ${record.sent_path}`}`],
+    ["Request", `${what(proxy, record)}${record.sent_path === record.path ? "" : `, forwarded as ${record.sent_path}`}`],
+    ["Host", record.method && calledHost(proxy, record) !== record.authority && record.authority],
     ["Filter", record.answered_by && `${record.answered_by} responded instead of the service`],
     ["Route", record.document && `${record.document}${rule}`],
     ["Destination", format.readable(record.cluster)],

@@ -84,3 +84,21 @@ def test_a_story_tells_of_every_try_and_of_who_decided() -> None:
     assert "attempt 2 10.0.0.3:9080; it responded in 3 ms" in text
     assert "Hop 2, sidecar default/reviews, decided 403: denied by AuthorizationPolicy default/no rule 0" in text
     assert hops[1].record["policies"] == [{"document": "AuthorizationPolicy default/no", "rule": 0}]
+
+
+@pytest.mark.parametrize(
+    ("fields", "host"),
+    [
+        ({"listener": "bind_api_80"}, "api"),
+        ({"listener": "bind_db_2_9080"}, "db_2:9080"),
+        ({"listener": "bind_api_80", "authority": "shop.example:80"}, "shop.example:80"),
+        ({"direction": "inbound", "caller": "web"}, "api-v1"),
+        ({"direction": "inbound", "caller": "", "principal": ""}, "127.0.0.1:41234"),
+    ],
+)
+def test_a_local_port_is_shown_as_its_service(fields: dict[str, str], host: str) -> None:
+    record = {**recorded(finished()), "authority": "127.0.0.1:41234", **fields}
+    assert f"GET {host}/" in record_line("api-v1", record, 0)
+    details = "\n".join(request_details([Hop("sidecar default/api-v1", record)], 200))
+    assert details.startswith(f"GET {host}/")
+    assert record["authority"] in details
