@@ -109,6 +109,8 @@ class ServiceBind:
     host: str
     port: int
     address: Address
+    variable: str = ""
+    """The variable with its URL, if a project has added the bind; "" for one of the flag."""
 
 
 @attrs.frozen(kw_only=True)
@@ -134,6 +136,8 @@ class ProxySettings:
     """The directory with this machine's list files; None: none are read."""
     workers: int = 1
     """Number of worker processes, or ``AUTO``. With more than one, the program itself is their supervisor."""
+    loopback_ports: frozenset[int] = frozenset()
+    """The ports of servers that a flag gives as ``:PORT``. They may listen at ``127.0.0.1`` or at ``::1``."""
     envoy: str = ""
     """The Envoy for the traffic: its path, or its name on PATH; "" for none."""
     redis_logins: Path | None = None

@@ -33,8 +33,9 @@ def up(
             "--env-file",
             "-e",
             metavar="FILE",
-            help="A file with their environment variables (repeatable; a later one takes precedence).",
-            show_default=".env, if it exists",
+            help="A file with their environment variables (repeatable; a later one takes precedence, and the shell "
+            "comes first).",
+            show_default=".env, .env.local and those for development or tests",
         ),
     ] = None,
     except_: Annotated[

@@ -48,7 +48,11 @@ def bind_problems(snapshot: Snapshot, binds: Iterable[ServiceBind]) -> Iterator[
         service_ports = ports_by_name.get(wanted)
         if not service_ports and "." in wanted:
             service_ports = ports_by_name.get(wanted.partition(".")[2])
-        message = f"--bind {bind.host}:{bind.port}={bind.address}: {_problem_message(bind, service_ports, ports)}; connections to it fail"
+        problem = _problem_message(bind, service_ports, ports)
+        if bind.variable:
+            message = f"${bind.variable} does not work, because {problem}: add port {bind.port} to its Service"
+        else:
+            message = f"--bind {bind.host}:{bind.port}={bind.address}: {problem}; connections to it fail"
         yield BindProblem(bind, frozenset(service_ports or ()), message)
 
 

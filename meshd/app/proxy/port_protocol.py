@@ -2,8 +2,8 @@
 
 1. A database is known by its port or its program, and gets no connection.
 2. A server that sends first, as for SMTP, gets no data.
-3. Any other one gets ``OPTIONS *``, which asks for no resource (RFC 9110, 9.3.7). The headers follow only if it does
-   not answer the first line, because Redis logs ``Host:`` as an attack.
+3. Any other one gets an ``OPTIONS`` request. The headers follow only if it does not answer the first line, because
+   Redis logs ``Host:`` as an attack. Node.js and Go refuse its ``Expect`` header before the application sees it.
 4. If it closes the connection or refuses plaintext, a second connection offers TLS.
 """
 
@@ -42,7 +42,11 @@ PAUSE: Final = 0.1 * SECONDS
 """How long a server has for its greeting, and to refuse the first line."""
 ANSWER_TIMEOUT: Final = 30 * SECONDS
 """From the accepted connection to the verdict for a silent server. Development servers listen while they compile."""
-_REQUEST: Final = (b"OPTIONS * HTTP/1.1\r\n", b"Host: localhost\r\nUser-Agent: meshd\r\nConnection: close\r\n\r\n")
+_REQUEST: Final = (
+    b"OPTIONS /meshd-probe HTTP/1.1\r\n",
+    b"Host: localhost\r\nExpect: meshd-probe\r\nConnection: close\r\n\r\n",
+)
+"""The target ``*`` would be the usual one, but Next.js logs an exception for it."""
 _TLS_RECORDS: Final = (b"\x15\x03", b"\x16\x03")
 """An alert and a handshake (RFC 8446, 5.1)."""
 _SETTINGS_FRAME: Final = b"\x04\x00\x00\x00\x00\x00"

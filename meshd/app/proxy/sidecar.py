@@ -19,6 +19,7 @@ from meshd.app.proxy.binds import with_binds
 from meshd.app.proxy.inbound import LOOPBACK
 from meshd.app.proxy.interception import InterceptionMode
 from meshd.app.proxy.ipv6 import with_ipv6_outbound
+from meshd.app.proxy.loopback import BothLoopbacks, loopback_ports, with_both_loopbacks
 from meshd.app.proxy.parts import ProxyParts
 from meshd.app.proxy.ports import reserve_sidecar_ports
 from meshd.app.proxy.probe_pages import probe_pages
@@ -125,6 +126,7 @@ class SidecarRole:
         self._interception = InterceptionMode(lambda: settings.captured and allows_foreign_sources())
         self._follows_interception = settings.captured and follows_interception
         self._dns_addresses = _create_dns_addresses(settings)
+        self._loopback_ports = loopback_ports(settings, self.ports.reserved.listeners)
         self._warnings = WarningLog(settings, self.ports.inbound)
 
     @property
@@ -149,7 +151,9 @@ class SidecarRole:
     # The parts that it adds to the proxy.
 
     def wrap_network(self, network: Network) -> Network:
-        return network if self.auto_upstream is None else self.auto_upstream.wrap_network(network)
+        if self.auto_upstream is not None:
+            return self.auto_upstream.wrap_network(network)
+        return BothLoopbacks(network, self._loopback_ports) if self._loopback_ports else network
 
     def create_source(self, parts: ProxyParts) -> SnapshotSource:
         return SidecarSources(self.settings, self.ports, self.application, parts).choose()
@@ -177,7 +181,8 @@ class SidecarRole:
             text = "1 while the application listens at --upstream and its probe succeeds, else 0."
             healthy = engine.deps.registry.gauge("meshd_application_healthy", text)
             healthy.labels().follow(lambda: 0 if application.problem else 1)
-            jobs.append(partial(application.run, parts.deps, partial(_running_snapshot, engine)))
+            deps = with_both_loopbacks(parts.deps, self._loopback_ports)
+            jobs.append(partial(application.run, deps, partial(_running_snapshot, engine)))
         if self._dns_addresses is not None:
             from meshd.app.proxy.dns import open_dns
 

@@ -48,7 +48,7 @@ class WarningLog:
     def _log_exposure(self, snapshot: Snapshot, inbound: Address, upstream: Address) -> None:
         """Whether clients outside of the mesh can reach the application."""
         is_in_mesh = snapshot.version != VERSION and not self._settings.config
-        warning = exposure_warning(snapshot, inbound, upstream, mesh=is_in_mesh)
+        warning = exposure_warning(snapshot, inbound, upstream, mesh=is_in_mesh, is_auto=self._settings.finds_upstream)
         if warning and warning != self._exposure_warning:
             logger.warning("%s", warning)
         self._exposure_warning = warning
@@ -64,7 +64,9 @@ class WarningLog:
         if self._settings.finds_upstream and self._inbound is not None and is_loopback(self._inbound.host):
             # All callers are on this machine, as in `meshd up`.
             return
-        if warning := loopback_warning(snapshot, upstream, self._settings.protocol):
+        if warning := loopback_warning(
+            snapshot, upstream, self._settings.protocol, is_auto=self._settings.finds_upstream
+        ):
             self._warned_of_loopback = True
             logger.warning("%s", warning)
 
@@ -87,10 +89,15 @@ class WarningLog:
             from meshd.app.proxy.bind_hints import bind_problems
 
             for problem in bind_problems(snapshot, invalid):
+                # Each process of a project has these binds, whether or not it may call their services.
+                if problem.bind.variable and not (
+                    problem.ports and problem.bind.host == self._settings.workload.service
+                ):
+                    continue
                 problems[problem.bind] = problem.ports
                 if before.get(problem.bind) != problem.ports:
                     logger.warning("%s", problem.message)
         for bind in before:
-            if bind not in problems:
+            if bind not in problems and not bind.variable:
                 logger.info("the service of --bind %s:%d exists now", bind.host, bind.port)
         self._invalid_binds = problems

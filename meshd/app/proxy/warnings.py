@@ -24,7 +24,9 @@ JOIN_HINT: Final = (
 )
 
 
-def exposure_warning(snapshot: Snapshot, inbound: Address, upstream: Address, *, mesh: bool) -> str:
+def exposure_warning(
+    snapshot: Snapshot, inbound: Address, upstream: Address, *, mesh: bool, is_auto: bool = False
+) -> str:
     """A warning if clients outside of the mesh can reach the application, with the solution; "" otherwise.
 
     Args:
@@ -32,11 +34,13 @@ def exposure_warning(snapshot: Snapshot, inbound: Address, upstream: Address, *,
         inbound: The address of the sidecar.
         upstream: The application.
         mesh: Whether the sidecar has an identity, and therefore supports mutual TLS.
+        is_auto: Whether ``upstream`` only stands for the address that ``--upstream auto`` finds.
     """
     chain = _plaintext_chain(snapshot, inbound, upstream)
     if chain is None or chain.local_only is not None:
         return ""
-    exposure = f"every client that can connect to port {inbound.port} of this machine can use {upstream}, even without being part of the mesh"
+    target = "the application" if is_auto else upstream
+    exposure = f"every client that can connect to port {inbound.port} of this machine can use {target}, even without being part of the mesh"
     if not mesh:
         return f"{exposure}: to accept only clients on this machine, start with --inbound 127.0.0.1:{inbound.port}"
     return f"{exposure} (mutual TLS is not STRICT): to accept only clients of the mesh, set `mode: STRICT` in a PeerAuthentication"
@@ -57,13 +61,14 @@ def _plaintext_chain(snapshot: Snapshot, inbound: Address, upstream: Address) ->
     return chain if chain is not None and chain.tls is None else None
 
 
-def loopback_warning(snapshot: Snapshot, upstream: Address, protocol: str) -> str:
+def loopback_warning(snapshot: Snapshot, upstream: Address, protocol: str, *, is_auto: bool = False) -> str:
     """A warning if a TCP service sees all callers as its own machine; "" otherwise.
 
     Args:
         snapshot: The snapshot of the sidecar. A Service in it may declare the protocol.
         upstream: The application.
         protocol: The value of ``--protocol``.
+        is_auto: As for ``exposure_warning``.
     """
     if not is_loopback(upstream.host):
         return ""
@@ -73,8 +78,9 @@ def loopback_warning(snapshot: Snapshot, upstream: Address, protocol: str) -> st
     if not (declared or likely):
         return ""
     seen, other = ("::1", "another address of this machine") if ":" in upstream.host else ("127.0.0.1", "127.0.0.6")
+    place = "" if is_auto else f" at {upstream}"
     return (
-        f"the application at {upstream} sees every caller as {seen}, and many databases let this address log in without a password: "
+        f"the application{place} sees every caller as {seen}, and many databases let this address log in without a password: "
         f"set --upstream-source to {other}. If the application requires a password from {seen}, --upstream-source {seen} silences this warning"
     )
 

@@ -47,7 +47,7 @@ class Assignment:
 
     name: str
     value: str | None = attrs.field(repr=False)
-    """Before the expansion. None if the line is unreadable: another loader may read it, so no lower file counts."""
+    """Before the expansion. None if other loaders may read the line differently. No lower file counts then."""
     origin: str
 
 
@@ -58,6 +58,8 @@ class EnvFile:
     assignments: tuple[Assignment, ...]
     unreadable: tuple[str, ...]
     """The origins of the lines that python-dotenv skips."""
+    escaped: tuple[str, ...]
+    """Those of the values with a backslash before ``$``. python-dotenv keeps it, and the other loaders remove it."""
 
 
 @attrs.frozen
@@ -71,7 +73,7 @@ class Variables:
 
 def parse_dotenv(text: str, file: str) -> EnvFile:
     """The content of a text."""
-    assignments, unreadable = [], []
+    assignments, unreadable, escaped = [], [], []
     for binding in parse_stream(io.StringIO(text)):
         source = binding.original.string
         # The statement begins with the blank lines before it.
@@ -80,9 +82,12 @@ def parse_dotenv(text: str, file: str) -> EnvFile:
         if binding.error or "=" in (binding.key or ""):
             unreadable.append(origin)
             assignments += [Assignment(name, None, origin) for name in _NAME_OF_LINE.findall(source)]
+        elif binding.key is not None and "\\$" in (binding.value or ""):
+            escaped.append(origin)
+            assignments.append(Assignment(binding.key, None, origin))
         elif binding.key is not None and binding.value is not None:
             assignments.append(Assignment(binding.key, binding.value, origin))
-    return EnvFile(tuple(assignments), tuple(unreadable))
+    return EnvFile(tuple(assignments), tuple(unreadable), tuple(escaped))
 
 
 def rankings(named: Sequence[str], *, for_tests: bool) -> tuple[Ranking, ...]:
@@ -114,6 +119,8 @@ def choose_variables(files: Mapping[str, EnvFile], orders: Sequence[Ranking], en
 def _syntax_notes(files: Mapping[str, EnvFile], values: Mapping[str, str], environ: Mapping[str, str]) -> Iterator[str]:
     if unreadable := [origin for file in files.values() for origin in file.unreadable]:
         yield f"{_list(unreadable)}: skipped, because it is not NAME=VALUE with matching quotes"
+    if escaped := [origin for file in files.values() for origin in file.escaped]:
+        yield f"{_list(escaped)}: left to the application's own loader, because loaders disagree on \\$"
     assignments = [assignment for file in files.values() for assignment in file.assignments]
     known = {assignment.name for assignment in assignments} | {name for name in environ if name.startswith("MESH_")}
     bare = [name for name, value in values.items() if not known.isdisjoint(_BARE_REFERENCE.findall(value))]
@@ -141,7 +148,7 @@ class _Expansion:
         self._size = 0
 
     def values(self) -> dict[str, str | None]:
-        """The variables that the environment lacks. A value is None if it depends on an unreadable line."""
+        """The variables that the environment lacks. A value is None if it depends on a skipped line."""
         return {
             name: self._expand(each[-1], 0) for name, each in self._assignments.items() if name not in self._environ
         }

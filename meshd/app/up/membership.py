@@ -75,8 +75,8 @@ def join_project(
     binds = {(bind.host, bind.port): bind for bind in settings.binds}
     urls = {}
     for called in project.ports:
-        bind = ServiceBind(called, AUTO_PORT, Address(HOST, 0))
-        urls[mesh_variable(called, "URL")] = binds.setdefault((called, AUTO_PORT), bind)
+        bind = ServiceBind(called, AUTO_PORT, Address(HOST, 0), mesh_variable(called, "URL"))
+        urls[bind.variable] = binds.setdefault((called, AUTO_PORT), bind)
     inbound = settings.inbound
     if settings.upstream is not None:
         inbound = _replace_default(inbound, _FREE_PORT)

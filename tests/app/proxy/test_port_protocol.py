@@ -12,14 +12,14 @@ OK = b"HTTP/1.1 404 Not Found\r\n\r\n"
 HELLO = b"\x16\x03"
 SERVERS = {
     # What it waits for, and its answer; b"" closes the connection.
-    "HTTP": ({b"\r\n\r\n": OK}, "http", [b"OPTIONS *", b"Host:"]),
+    "HTTP": ({b"\r\n\r\n": OK}, "http", [b"OPTIONS /", b"Host:"]),
     "SMTP": ({b"": b"220 ready\r\n"}, "tcp", []),
-    "Redis": ({b"\r\n": b"-ERR unknown command\r\n"}, "tcp", [b"OPTIONS *"]),
+    "Redis": ({b"\r\n": b"-ERR unknown command\r\n"}, "tcp", [b"OPTIONS /"]),
     "gRPC": ({b"": b"\x00\x00\x06\x04\x00\x00\x00\x00\x00"}, "http2", []),
-    "TLS": ({HELLO: HELLO, b"OPTIONS": b""}, "tls", [b"OPTIONS *", HELLO]),
-    "Go's TLS": ({HELLO: HELLO, b"OPTIONS": b"HTTP/1.0 400 Bad Request\r\n\r\nHTTPS"}, "tls", [b"OPTIONS *", HELLO]),
-    "binary": ({HELLO: b"", b"OPTIONS": b""}, "tcp", [b"OPTIONS *", HELLO]),
-    "silent": ({}, "tcp", [b"OPTIONS *", b"Host:"]),
+    "TLS": ({HELLO: HELLO, b"OPTIONS": b""}, "tls", [b"OPTIONS /", HELLO]),
+    "Go's TLS": ({HELLO: HELLO, b"OPTIONS": b"HTTP/1.0 400 Bad Request\r\n\r\nHTTPS"}, "tls", [b"OPTIONS /", HELLO]),
+    "binary": ({HELLO: b"", b"OPTIONS": b""}, "tcp", [b"OPTIONS /", HELLO]),
+    "silent": ({}, "tcp", [b"OPTIONS /", b"Host:"]),
 }
 
 

@@ -65,7 +65,9 @@ def test_a_reference_without_braces_stays_and_gets_a_note():
     assert variables.notes == ("$NAME stays as typed in A: to insert a variable, write ${NAME}",)
 
 
-@pytest.mark.parametrize("line", ['DB="{"secret": 5}"', "DB='a'secret", 'export DB="secret', "DB: secret"])
+@pytest.mark.parametrize(
+    "line", ['DB="{"secret": 5}"', "DB='a'secret", 'export DB="secret', "DB: secret", r"DB=\$secret"]
+)
 def test_an_unreadable_line_is_skipped_and_still_hides_the_lower_value(line):
     texts = {".env": "DB=development\nURL=${DB}", ".env.test": f"2FA=1\n\n{line}\nLAST=1"}
     variables = chosen(texts, for_tests=True)
