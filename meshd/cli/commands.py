@@ -35,6 +35,9 @@ GROUPS: Final[Mapping[str, Mapping[str, Entry]]] = {
     "Run a mesh": {
         "demo": Entry("demo:demo", "Try a mesh with an example application"),
         "up": Entry("up:up", "Run the processes of a Procfile in a mesh"),
+        "restart": Entry("processes.command:restart", "Restart processes of `meshd up`"),
+        "logs": Entry("processes.command:logs", "Print the output of processes of `meshd up`"),
+        "attach": Entry("processes.command:attach", "Type into a process of `meshd up`"),
         "init": Entry("init:init", "Write a starter configuration"),
         "control": Entry("control:control", "Run the control plane"),
         "join": Entry("join.command:join", "Add this machine to a mesh"),

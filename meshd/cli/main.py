@@ -33,7 +33,7 @@ from meshd.internals.compiled import use_source_files
 
 INTERRUPTED = 130
 TERMINATED = 143
-ENDLESS_COMMANDS = frozenset({"tap", "top"})
+ENDLESS_COMMANDS = frozenset({"tap", "top", "logs"})
 """Their only work is their output, so they end with their terminal."""
 GLOBAL_FLAGS = frozenset({"--version", "--help", "-h"})
 """The flags of ``meshd`` itself."""

@@ -2,20 +2,25 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import Annotated, Final
 
+import attrs
 import typer
 
-from meshd.app.settings import Application
+from meshd.app.settings import Application, Logging
 from meshd.cli.options import shared
 from meshd.cli.options.project import enter_project
 from meshd.cli.options.shared import expand_flag_groups
 from meshd.cli.sidecar import SidecarFlags, prepare_sidecar
 
+QUIET_LOGGING: Final = {"log_level": ("level", "warning"), "access_log": ("access_log", "off")}
+"""In a project, these flags have other defaults. Each has its field in ``Logging``, and its value."""
+
 
 @expand_flag_groups
 def run_application(
     *,
+    ctx: typer.Context,
     command: Annotated[
         list[str],
         typer.Argument(metavar="-- COMMAND...", help="The application's command and arguments."),
@@ -30,7 +35,8 @@ def run_application(
     exits, this command drains the sidecar and returns the application's exit code. Standard output is only for the
     application: meshd's log and access log go to standard error.
 
-    In a directory in which `meshd up` runs, the application joins that mesh.
+    In a directory in which `meshd up` runs, the application joins that mesh. meshd then prints only
+    warnings, unless you give --log-level or --access-log.
 
     Example: meshd run --upstream :8080 --service reviews -- python app.py 8080
     """
@@ -52,4 +58,13 @@ def run_application(
         from meshd.app.up.membership import join_project
 
         settings, application = join_project(settings, command, runtime)
+        settings = attrs.evolve(settings, logging=_quiet_by_default(settings.logging, ctx))
     raise typer.Exit(run(settings, application))
+
+
+def _quiet_by_default(logging: Logging, ctx: typer.Context) -> Logging:
+    for flag, (field, value) in QUIET_LOGGING.items():
+        source = ctx.get_parameter_source(flag)
+        if source is not None and source.name == "DEFAULT":
+            logging = attrs.evolve(logging, **{field: value})
+    return logging

@@ -39,6 +39,7 @@ FINDS_A_MESH = {
     **dict.fromkeys(("describe", "forget", "token create", "operator add", "operator remove"), ("shop",)),
     **dict.fromkeys(("apply", "diff", "delete"), FILE),
     **dict.fromkeys(("cert ban", "cert unban"), (IDENTITY,)),
+    **dict.fromkeys(("restart", "logs", "attach"), ("web",)),
     "cert verify": ("root.pem",),
     "edit": ("vs", "shop"),
     "unpublish": ("shop.test",),

@@ -37,7 +37,15 @@ class Children:
     _tree: ProcessTree | None = attrs.field(default=None, init=False)
     """All processes at the beginning of the stop."""
 
-    def start(self, name: str, command: Sequence[str], streams: Streams, *, has_application: bool = False) -> Child:
+    def start(
+        self,
+        name: str,
+        command: Sequence[str],
+        streams: Streams,
+        *,
+        has_application: bool = False,
+        variables: Mapping[str, str] | None = None,
+    ) -> Child:
         """Start a process. It replaces an earlier one with this name, which must have ended.
 
         Args:
@@ -45,11 +53,12 @@ class Children:
             command: The program and its arguments.
             streams: With the launcher's own input, it shares the launcher's terminal.
             has_application: Whether it is a ``meshd run``. Such processes stop first, while the mesh still works.
+            variables: They replace those of ``environment``.
         """
         # If the launcher is killed, `meshd run` must still stop its application.
         death_signal = signal.SIGTERM if has_application else signal.SIGKILL
         # Ctrl-C in the terminal is for the launcher, which then stops its processes in order.
-        job = Job(command, self.environment, streams.stdin is not None, death_signal)
+        job = Job(command, {**self.environment, **(variables or {})}, streams.stdin is not None, death_signal)
         process = self._start_spare(job, streams) or _start_program(job, streams)
         self._processes[name] = process
         if has_application:

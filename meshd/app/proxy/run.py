@@ -2,7 +2,7 @@
 
 The application starts when the mesh is ready. To stop, the sidecar first unregisters, so that callers avoid it. Then
 the application finishes its requests, while it can still use the mesh. The sidecar ends last. When the application
-ends by itself, the sidecar ends, too.
+ends by itself, the sidecar ends, too. ``meshd restart`` replaces only the application (``restarts.py``).
 
 Standard output belongs to the application. All output of meshd, with its access log, goes to standard error.
 """
@@ -13,9 +13,10 @@ import logging
 import os
 import signal
 import sys
-from collections.abc import Iterator, Mapping
-from contextlib import ExitStack, contextmanager
+from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from contextlib import ExitStack, asynccontextmanager, contextmanager
 from pathlib import Path
+from typing import NamedTuple
 
 import attrs
 import trio
@@ -23,15 +24,18 @@ import trio
 from meshd.app.process import runtime
 from meshd.app.process.runtime import ProcessDependencies, Program
 from meshd.app.process.sockets import select_search
+from meshd.app.proxy.auto_upstream import CLUSTER, Inspection
 from meshd.app.proxy.binds import listener_name
 from meshd.app.proxy.command import RunningCommand, check_program, environment, start_command
+from meshd.app.proxy.restarts import serve_restarts
 from meshd.app.proxy.sidecar import SidecarRole, create_sidecar, with_hot_restart
 from meshd.app.proxy.start import ProxyProgram
 from meshd.app.settings import Application, SidecarSettings
-from meshd.children import shell_exit_code, wait_exit, wait_reported_exit
+from meshd.children import POLL_INTERVAL, shell_exit_code, wait_exit, wait_reported_exit
 from meshd.control import discovery
+from meshd.errors import ConnectionLost
 from meshd.net import linux
-from meshd.net.owners import run_job
+from meshd.net.owners import run_job, run_job_in
 from meshd.units import SECONDS
 
 logger = logging.getLogger(__name__)
@@ -40,6 +44,8 @@ PROPAGATION_TIME = 1.5 * SECONDS
 """Seconds until callers avoid this workload. A change reaches a thousand proxies within about one second."""
 LISTEN_TIMEOUT = 10 * SECONDS
 """Seconds for an application to start listening, before a warning is logged."""
+FINISH_TIME = 2 * SECONDS
+"""Seconds for active requests before a restart. A stream, or a request at a breakpoint, would never finish."""
 MESH_CHECK_INTERVAL = 1 * SECONDS
 KILL_TIME = 1 * SECONDS
 """Seconds for the exit code of an application that was killed."""
@@ -47,6 +53,14 @@ STOP_CODES = frozenset(shell_exit_code(-number) for number in (signal.SIGHUP, si
 """An application with one of these exit codes was stopped. A terminal and systemd also signal it directly."""
 STDOUT, STDERR = 1, 2
 """File descriptors."""
+
+
+class Successor(NamedTuple):
+    """The application after a restart."""
+
+    command: Sequence[str]
+    environ: dict[str, str]
+    may_start: trio.Event
 
 
 @attrs.define(eq=False)
@@ -67,6 +81,8 @@ class ApplicationRunner:
     _running: RunningCommand | None = attrs.field(default=None, init=False)
     _exited: trio.Event = attrs.field(factory=trio.Event, init=False)
     """Set when the command's own process has ended."""
+    _port_scope: trio.CancelScope = attrs.field(factory=trio.CancelScope, init=False)
+    _successor: Successor | None = attrs.field(default=None, init=False)
     _stopping: bool = attrs.field(default=False, init=False)
 
     async def run(self, deps: ProcessDependencies) -> None:
@@ -89,17 +105,63 @@ class ApplicationRunner:
                 await ready.wait()
                 if self._stopping:
                     return
-                logger.info("starting the application", extra={"command": self.application.command[0]})
-                command = start_command(self.application.command, self._environment(), self.stdout)
-                running = self._running = processes.enter_context(command)
-                self.sidecar.proxy.parts.status.instance.note_child()
-                await self._wait_exit(running)
+                if self.application.mesh is not None:
+                    runner_nursery.start_soon(run_job, serve_restarts, self.application.mesh, self._replace)
+                running = await self._run_commands(processes)
                 if not self._stopping:
                     logger.info("the application has exited", extra={"code": self.code})
                     await self._terminate(running)
                     self._report_exit()
                     await self.sidecar_program.drain()
                     runner_nursery.cancel_scope.cancel()
+
+    async def _run_commands(self, processes: ExitStack) -> RunningCommand:
+        """Run the application, and its successor after each restart. Returns the last one, which has exited."""
+        command: Sequence[str] = self.application.command
+        environ = self._environment()
+        while True:
+            logger.info("starting the application", extra={"command": command[0]})
+            self._exited, self._port_scope = trio.Event(), trio.CancelScope()
+            running = self._running = processes.enter_context(start_command(command, environ, self.stdout))
+            self.sidecar.proxy.parts.status.instance.note_child()
+            await self._wait_exit(running)
+            if self._successor is not None:
+                await self._successor.may_start.wait()
+            if self._successor is None or self._stopping:
+                return running
+            processes.close()
+            (command, environ, _), self._successor = self._successor, None
+
+    @asynccontextmanager
+    async def _replace(self, command: Sequence[str]) -> AsyncIterator[None]:
+        """Stop the application before the block, and start the command after it. Requests wait meanwhile."""
+        running, auto_upstream = self._running, self.sidecar.proxy.role.auto_upstream
+        if running is None or auto_upstream is None or self._exited.is_set() or self._stopping:
+            raise ConnectionLost("the application does not run")
+        successor = self._successor = Successor(command, self._environment(), trio.Event())
+        try:
+            auto_upstream.hold_requests()
+            self._port_scope.cancel()
+            running.tree.pids()
+            await self._wait_requests_done()
+            await self._interrupt(running)
+            await self._terminate(running)
+            yield
+        finally:
+            successor.may_start.set()
+
+    async def _wait_requests_done(self) -> None:
+        """Most development servers drop their requests at SIGINT."""
+        upstream = self.sidecar.proxy.parts.engine.upstream(CLUSTER)
+        with trio.move_on_after(FINISH_TIME):
+            await trio.sleep(POLL_INTERVAL)
+            while upstream is not None and upstream.usage.active:  # noqa: ASYNC110 - there is no notification
+                await trio.sleep(POLL_INTERVAL)
+
+    async def _interrupt(self, running: RunningCommand) -> None:
+        running.interrupt()
+        with trio.move_on_after(self._drain_timeout()):
+            await self._exited.wait()
 
     async def drain(self) -> None:
         self._stopping = True
@@ -109,9 +171,7 @@ class ApplicationRunner:
             running.tree.pids()
             await self.sidecar.proxy.leave()
             if self.application.stops_with_interrupt and running.has_own_session:
-                running.interrupt()
-                with trio.move_on_after(self._drain_timeout()):
-                    await self._exited.wait()
+                await self._interrupt(running)
             else:
                 await self._wait_callers_gone()
             await self._terminate(running)
@@ -135,7 +195,7 @@ class ApplicationRunner:
 
     async def _wait_exit(self, running: RunningCommand) -> None:
         async with trio.open_nursery() as application_nursery:
-            application_nursery.start_soon(run_job, self._follow_port, running)
+            application_nursery.start_soon(run_job_in, self._port_scope, self._follow_port, running)
             application_nursery.start_soon(run_job, self._warn_if_not_listening)
             if not running.has_own_session:
                 application_nursery.start_soon(run_job, running.tree.follow)
@@ -173,8 +233,7 @@ class ApplicationRunner:
         port = running.environ.get("PORT", "")
         inspection = None
         if (note_address := self.application.note_address) is not None:
-            # Only the sidecars of a project need these modules.
-            from meshd.app.proxy.auto_upstream import Inspection
+            # Only the sidecars of a project need this module.
             from meshd.app.proxy.port_protocol import ProtocolProbe
 
             probe = ProtocolProbe(proxy.parts.deps.network, linux.awaits_accept, search.find_program)

@@ -40,6 +40,7 @@ from meshd.app.up.project import (
     read_project,
     write_project,
 )
+from meshd.app.up.server import Server
 from meshd.app.up.supervisor import Supervisor
 from meshd.children import shell_exit_code
 from meshd.control import discovery
@@ -47,6 +48,7 @@ from meshd.disk.locks import open_locked
 from meshd.errors import WRONG_USAGE, StartError
 from meshd.internals.switch import without_settings
 from meshd.net.address import Address
+from meshd.net.owners import run_job
 from meshd.streams import wait_for_readers
 
 
@@ -204,7 +206,10 @@ async def _main(layout: Layout, settings: UpSettings, spares: list[Spare]) -> in
         # The readers of the output outlive the work, because processes also write while they stop.
         async with open_dependencies() as deps, trio.open_nursery() as output_nursery:
             starter = Starter(session.children, output, output_nursery, resources, settings.verbose)
-            code = await session.run(Supervisor(layout, settings.command, session, starter, MeshClient(deps)).run)
+            procfile = settings.procfile or files.find_procfile()
+            supervisor = Supervisor(layout, settings.command, session, starter, MeshClient(deps), procfile)
+            output_nursery.start_soon(run_job, Server(supervisor).run)
+            code = await session.run(supervisor.run)
             output_nursery.cancel_scope.cancel()
     if settings.command and session.stop_signal:
         return shell_exit_code(-session.stop_signal)

@@ -7,15 +7,16 @@ import math
 import os
 import shutil
 import termios
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from typing import Final, NamedTuple, TextIO
 
 import trio
 
 from meshd import streams
+from meshd.app.up.history import History, Line
 from meshd.app.up.lines import RESET, clean_line, is_progress
 from meshd.text import format_count
-from meshd.units import KIB, SECONDS
+from meshd.units import KIB, MIB, SECONDS
 
 OWN_NAME: Final = "meshd"
 COLOURS: Final = ("36", "33", "32", "35", "34", "96", "93", "92", "95", "94")
@@ -26,10 +27,52 @@ MAX_LINE_SIZE: Final = 64 * KIB
 PARTIAL_LINE_DELAY: Final = 0.5 * SECONDS
 """How long a text without a line end, such as a prompt, waits for its rest."""
 MIN_COLUMNS: Final = 40
+MAX_BACKLOG: Final = 4 * MIB
+"""The characters that wait for one ``meshd logs`` or ``meshd attach``."""
+
+
+class Backlog:
+    """The output that waits for another command. A command that does not read must not stop the processes."""
+
+    def __init__(self) -> None:
+        self._texts: list[str] = []
+        self._size = 0
+        self._is_closed = False
+        self._changed = trio.Event()
+
+    def add(self, text: str) -> None:
+        """Keep a text, unless the backlog is full."""
+        self._size += len(text)
+        if self._size <= MAX_BACKLOG:
+            self._texts.append(text)
+        self._changed.set()
+
+    def close(self) -> None:
+        """No more output will come."""
+        self._is_closed = True
+        self._changed.set()
+
+    async def wait(self) -> bool:
+        """Wait for output. Returns False once the backlog is closed."""
+        if not self._is_closed:
+            await self._changed.wait()
+        return not self._is_closed
+
+    def take(self) -> tuple[str, bool]:
+        """The output so far, and whether some was dropped after it."""
+        taken = "".join(self._texts), self._size > MAX_BACKLOG
+        self._texts, self._size, self._changed = [], 0, trio.Event()
+        return taken
+
+
+class _Follower(NamedTuple):
+    backlog: Backlog
+    subjects: Collection[str]
+    colour: bool
 
 
 class Output:
-    """The stream for the user."""
+    """The stream for the user, and its copies for ``meshd logs``."""
 
     def __init__(self, stream: TextIO, names: Sequence[str], *, colour: bool) -> None:
         self._stream = stream
@@ -37,22 +80,45 @@ class Output:
         self._codes = {name: COLOURS[index % len(COLOURS)] for index, name in enumerate(names)}
         self._width = max(map(len, (OWN_NAME, *names)))
         self._dropped_lines = 0
+        self._followers: list[_Follower] = []
+        self.history = History()
 
     @property
     def columns(self) -> int:
         """The width of the terminal beside the names."""
         return max(shutil.get_terminal_size().columns - len(" | ") - self._width, MIN_COLUMNS)
 
-    def report(self, text: str) -> None:
-        """Write meshd's own lines."""
+    def report(self, text: str, subject: str = "") -> None:
+        """Write meshd's own lines. ``subject`` is the process that they are about, if there is one."""
         for line in text.strip("\n").split("\n"):
-            self.write(OWN_NAME, line)
+            self._add(subject, OWN_NAME, line)
 
     def write(self, name: str, line: str) -> None:
         """Write a line of a process, unless it is blank. Some tools write many of those to clear the screen."""
-        text = clean_line(line, colour=self._colour)
+        self._add(name, name, line)
+
+    @contextlib.contextmanager
+    def follow(self, subjects: Collection[str], *, colour: bool) -> Iterator[Backlog]:
+        """Within the block, the backlog gets the new lines of these subjects, or else of all."""
+        follower = _Follower(Backlog(), subjects, colour)
+        self._followers.append(follower)
+        try:
+            yield follower.backlog
+        finally:
+            self._followers.remove(follower)
+
+    def format_lines(self, lines: Iterable[Line], *, colour: bool) -> str:
+        """The text of lines from the history."""
+        return "".join(self._format(line.author, line.text, colour=colour) for line in lines)
+
+    def _add(self, subject: str, author: str, raw_line: str) -> None:
+        text = clean_line(raw_line, colour=True)
         if not text:
             return
+        self.history.add(subject, author, text)
+        for backlog, subjects, colour in self._followers:
+            if not subjects or subject in subjects:
+                backlog.add(self._format(author, text, colour=colour))
         if streams.is_full(self._stream):
             # To wait would stop the event loop, and then the processes.
             self._dropped_lines += 1
@@ -60,14 +126,19 @@ class Output:
         if count := self._dropped_lines:
             self._dropped_lines = 0
             self._print(OWN_NAME, f"{format_count(count, 'line')} dropped, because the output was not read in time")
-        self._print(name, text)
+        self._print(author, text)
 
-    def _print(self, name: str, text: str) -> None:
-        prefix = f"{name:<{self._width}} |"
-        if self._colour:
-            prefix = f"\x1b[{self._codes.get(name, BOLD)}m{prefix}{RESET}"
-        self._stream.write(f"{prefix} {text}\n")
+    def _print(self, author: str, text: str) -> None:
+        self._stream.write(self._format(author, text, colour=self._colour))
         self._stream.flush()
+
+    def _format(self, author: str, text: str, *, colour: bool) -> str:
+        prefix = f"{author:<{self._width}} |"
+        if colour:
+            prefix = f"\x1b[{self._codes.get(author, BOLD)}m{prefix}{RESET}"
+        elif RESET in text:
+            text = clean_line(text, colour=False)
+        return f"{prefix} {text}\n"
 
 
 class Terminal(NamedTuple):
@@ -85,9 +156,6 @@ def open_terminal(columns: int) -> Iterator[Terminal]:
     """
     terminal = Terminal(*os.openpty())
     try:
-        settings = termios.tcgetattr(terminal.slave)
-        settings[3] &= ~termios.ECHO
-        termios.tcsetattr(terminal.slave, termios.TCSANOW, settings)
         termios.tcsetwinsize(terminal.slave, (shutil.get_terminal_size().lines, columns))
         yield terminal
     finally:
@@ -98,17 +166,22 @@ def open_terminal(columns: int) -> Iterator[Terminal]:
 class LineReader:
     """Passes on the lines from a pipe or a terminal. The caller closes the descriptor."""
 
-    def __init__(self, descriptor: int, on_line: Callable[[str], None]) -> None:
+    def __init__(
+        self, descriptor: int, on_line: Callable[[str], None], on_data: Callable[[bytes], None] | None = None
+    ) -> None:
         os.set_blocking(descriptor, False)
         self._descriptor = descriptor
         self._on_line = on_line
+        self._on_data = on_data
         self._partial = b""
+        self.shows_prompts = True
+        """Whether a text without a line end is passed on after a pause."""
 
     async def run(self) -> None:
         """Read until the end of the stream."""
         while True:
             delay = math.inf
-            if self._partial and not is_progress(self._partial.decode(errors="replace")):
+            if self.shows_prompts and self._partial and not is_progress(self._partial.decode(errors="replace")):
                 delay = PARTIAL_LINE_DELAY
             with trio.move_on_after(delay) as timeout:
                 await trio.lowlevel.wait_readable(self._descriptor)
@@ -134,6 +207,8 @@ class LineReader:
         except OSError:
             # This is how a terminal reports that its other side is closed.
             data = b""
+        if data and self._on_data is not None:
+            self._on_data(data)
         *lines, self._partial = (self._partial + data).split(b"\n")
         for line in lines:
             self._on_line(line.decode(errors="replace"))

@@ -146,8 +146,9 @@ def gateway_command(layout: Layout) -> Command:
 
 def entry_command(entry: Entry) -> Command:
     """The command line of a Procfile's entry with its sidecar."""
-    flags = ("--service", entry.service, "--upstream", "auto", "--log-format", "json", "--access-log", "off")
-    return (*PYTHON, "meshd", "run", *flags, "--", *_SHELL, entry.command)
+    flags = ("--service", entry.service, "--upstream", "auto")
+    logging = ("--log-format", "json", "--log-level", "info", "--access-log", "off")
+    return (*PYTHON, "meshd", "run", *flags, *logging, "--", *_SHELL, entry.command)
 
 
 def client_command(command: Command) -> Command:

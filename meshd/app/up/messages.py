@@ -1,0 +1,49 @@
+"""The messages between ``meshd up`` and the commands ``restart``, ``logs`` and ``attach``. Pure.
+
+Each message is one line of JSON. A command sends a ``Request``, and then gets ``Reply`` messages. The last one has an
+exit code. Only ``attach`` also sends ``Input``.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import Final, Literal, NamedTuple
+
+SOCKET: Final = "launcher.sock"
+"""The name of the launcher's socket in the runtime directory of its mesh."""
+BYTES_ENCODING: Final = "latin-1"
+"""The text for the bytes of a terminal, which can end inside a character."""
+
+
+class Request(NamedTuple):
+    """What a command asks for."""
+
+    action: Literal["restart", "logs", "attach"]
+    names: list[str]
+    follow: bool = False
+    tail: int | None = None
+    colour: bool = False
+
+
+class Input(NamedTuple):
+    """Keys for a process, or the size of the user's window."""
+
+    keys: str = ""
+    rows: int = 0
+    columns: int = 0
+
+
+class Reply(NamedTuple):
+    """A part of the response."""
+
+    output: str = ""
+    note: str = ""
+    """A line of meshd for standard error."""
+    code: int | None = None
+    has_terminal: bool = False
+    """In the first reply to ``attach``: whether the process has a terminal that shows and edits what the user types."""
+
+
+def encode(message: Request | Input | Reply) -> bytes:
+    """The line for a message."""
+    return json.dumps(message._asdict()).encode() + b"\n"
