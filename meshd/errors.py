@@ -35,6 +35,8 @@ class ProblemKind(StrEnum):
     """A worker or an Envoy hangs, or ends again and again."""
     OWN_LISTENER = "own_listener"
     """A proxy accepts no connections at an address of its configuration."""
+    TUNNEL = "tunnel"
+    """A sidecar has no tunnel to a gateway, or a gateway cannot take any."""
     BUG = "bug"
     FAILING_JOB = "failing_job"
     LOST_OUTPUT = "lost_output"

@@ -48,14 +48,21 @@ MIN_VALUES: Final = {
     "dns_retry": 0.1,
     "destinations": 1,
     "tcp_half_close_timeout": 0.01,
+    "tunnels": 1,
+    "tunnel_connections": 1,
     "dns_questions": 1,
     "dns_connections": 1,
     "dns_timeout": 0.01,
     "dns_idle": 0.01,
 }
 """The minimum values with which a proxy works. Other limits can be 0."""
-MAX_VALUES: Final = {"h2_stream_window": 2**31 - 1, "h2_connection_window": 2**31 - 1, "h2_max_streams": 2**31 - 1}
-"""The maximum values of HTTP/2 (RFC 9113 section 6.5.2)."""
+MAX_VALUES: Final = {
+    "h2_stream_window": 2**31 - 1,
+    "h2_connection_window": 2**31 - 1,
+    "h2_max_streams": 2**31 - 1,
+    "tunnels": ProxyLimits().tunnels,
+}
+"""The maximum values of HTTP/2 (RFC 9113 section 6.5.2), and the tunnels that fit into a registration."""
 SIZE_UNITS: Final = {"": 1, "k": 1024, "m": 1024**2, "g": 1024**3}
 TIME_UNITS: Final = {"": 1.0, "ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0, "d": 86400.0}
 
@@ -120,7 +127,10 @@ def parse(text: str) -> Setting:
             float: "a duration, as in 90, 250ms or 5m",
         }
         at_least = f", at least {minimum}" if minimum else ""
-        raise ConfigError(f"{written}: {value!r} is not valid; expected {expected[type(field.default)]}{at_least}")
+        at_most = f", at most {maximum}" if number is not None and number > maximum else ""
+        raise ConfigError(
+            f"{written}: {value!r} is not valid; expected {expected[type(field.default)]}{at_least}{at_most}"
+        )
     return Setting(name, number)
 
 

@@ -183,6 +183,10 @@ class SidecarSettings(ProxySettings):
     """The paths of the application's long polls, with commas."""
     binds: tuple[ServiceBind, ...] = ()
     advertise: Address | None = None
+    tunnel: bool = False
+    """Serve and call through the gateways that take tunnels."""
+    tunnel_control_host: str = ""
+    """The host of the control plane, if ``control`` leads to a relay on this machine."""
     dns: ListenAddress | None = None
     """The address for DNS queries; None: no DNS proxy."""
     exec_probes: bool = False
@@ -330,6 +334,10 @@ class GatewaySettings(ProxySettings):
     sites: tuple[Site, ...] = ()
     """The sites of these resources, for the log."""
     topology: GatewayTopology | None = None
+    tunnels: Address | None = None
+    """The public host and the port for tunnels. The gateway listens on all addresses."""
+    advertise: str = ""
+    """The address at which callers reach that port; "" for the one on the route to the control plane."""
 
     @property
     def is_standalone(self) -> bool:

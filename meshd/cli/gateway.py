@@ -25,11 +25,22 @@ from meshd.cli.options.acme import AcmeFlags
 from meshd.cli.options.project import with_project_mesh
 from meshd.cli.options.shared import expand_flag_groups
 from meshd.errors import ConfigError
+from meshd.net.address import Address, is_wildcard_host
 
 if TYPE_CHECKING:
     from meshd.config.documents.publish import Destination, Site
 
 INGRESS = parsers.Label("istio", "ingressgateway")
+
+
+def tunnel_address(text: str) -> Address:
+    """Parse ``[HOST:]PORT``."""
+    address = parsers.address(f":{text}" if text.isdecimal() else text)
+    if address.host and is_wildcard_host(address.host):
+        raise typer.BadParameter(
+            "HOST is the public name or address to which sidecars connect: give that, or only PORT"
+        )
+    return address
 
 
 PortsOption = Annotated[
@@ -47,6 +58,17 @@ IstioMetricsOption = Annotated[
     parsers.address_option(
         "--istio-metrics",
         help="Serve the metrics and /healthz/ready here too, as Istio's agent does. Pods get :15020.",
+        show_default="off",
+    ),
+]
+TunnelsOption = Annotated[
+    Address | None,
+    typer.Option(
+        "--tunnels",
+        parser=tunnel_address,
+        metavar="[HOST:]PORT",
+        help="Take the tunnels of sidecars with --tunnel at this port, such as 15009. They connect to HOST, or else to "
+        "the host at which they reach the control plane.",
         show_default="off",
     ),
 ]
@@ -163,6 +185,7 @@ def gateway(
     *,
     publish_flags: PublishFlags,
     port: PortsOption = None,
+    tunnels: TunnelsOption = None,
     config: shared.ConfigOption = None,
     mesh_config: shared.MeshConfigOption = None,
     mesh_networks: shared.MeshNetworksOption = None,
@@ -193,6 +216,8 @@ def gateway(
     is_standalone = bool(config or publish_flags.publish)
     if not is_standalone and (mesh_config or mesh_networks):
         raise typer.BadParameter("this needs --config: a control plane has its own", param_hint="--mesh-config")
+    if tunnels is not None and (publish_flags.publish or not all(map(is_empty_directory, config or ()))):
+        raise typer.BadParameter("this needs a control plane: omit --config and --publish", param_hint="--tunnels")
     acme = acme_flags.settings()
     if acme is not None and not is_standalone:
         raise typer.BadParameter("this needs --config or --publish", param_hint="--acme")
@@ -206,6 +231,7 @@ def gateway(
         return
     settings = GatewaySettings(
         ports=tuple(port or ()),
+        tunnels=tunnels,
         control=control_flags.access(),
         workload=Workload(namespace, service_account, name, tuple(sorted(labels.items()))),
         config=tuple(config or ()),

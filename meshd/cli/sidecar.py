@@ -153,6 +153,14 @@ class AddressFlags(NamedTuple):
             "the control plane, with the port of --inbound.",
         ),
     ] = None
+    tunnel: Annotated[
+        bool,
+        typer.Option(
+            "--tunnel",
+            help="Serve and call through a gateway with --tunnels. The sidecar then needs only outgoing connections, "
+            "so it works behind NAT.",
+        ),
+    ] = False
     dns: Annotated[
         ListenAddress | None,
         parsers.address_option(
@@ -318,6 +326,8 @@ def _check_flags(flags: SidecarFlags) -> None:
     if addresses.plain and (config or control_flags.control or integration.captured):
         flag = "--config" if config else "--control" if control_flags.control else "--captured"
         raise typer.BadParameter(f"give {flag} or --plain, not both", param_hint="--plain")
+    if addresses.tunnel and (config or addresses.plain):
+        raise typer.BadParameter("this needs a control plane: omit --config and --plain", param_hint="--tunnel")
     binds = Counter(f"{each.host.lower()}:{each.port}" for each in addresses.bind or ())
     if duplicate := next((name for name, count in binds.items() if count > 1), None):
         raise typer.BadParameter(

@@ -96,6 +96,13 @@ class ProxyLimits:
     transfer uses one pipe (two file descriptors) while its receiver is slower. Further transfers are copied, which
     needs 2.5 times the CPU time. Linux allows a user to fill 64 pipes (pipe-user-pages-soft). 0: copy
     everything."""
+    tunnels: int = 1000
+    """Tunnels that a gateway with --tunnels takes. One identity gets eight ninths of them. An idle tunnel needs five
+    sockets."""
+    tunnel_connections: int = 4096
+    """Connections that a gateway with --tunnels relays, in both directions. One caller or one tunnel gets eight ninths
+    of them. A connection holds at most 128 KiB, while its receivers do not read. The gateway lowers the number to a
+    quarter of its open files."""
     recorded: int = 1 * MIB
     """Bytes for the last requests and connections that each process remembers for `meshd tap` and `meshd why`. One
     record needs 0.9 KiB plus its headers, so about 750 fit, and never more than 1,150. Up to half of the space is

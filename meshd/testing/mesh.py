@@ -253,6 +253,7 @@ class Mesh:
         binds: Sequence[str] = (),
         sidecar: bool = True,
         group: str = "",
+        tunnel: bool = False,
         **by_version: Script,
     ) -> Service:
         """Add a service. Each version gets a machine with an application, and a sidecar that joins the mesh.
@@ -274,6 +275,7 @@ class Mesh:
                 with ``meshd sidecar --bind``.
             sidecar: False creates machines without a sidecar. The mesh knows them only if the configuration has them.
             group: Its WorkloadGroup, as in ``meshd sidecar --group``.
+            tunnel: Its sidecars accept no connections, as with ``meshd sidecar --tunnel``. See ``gateway``.
             by_version: The behaviour of each workload, by its label ``version``.
         """
         scripts = topology.version_scripts(name, behaviour, versions, by_version, self.service)
@@ -288,6 +290,7 @@ class Mesh:
             tuple(binds),
             sidecar,
             group,
+            tunnel,
         )
         topology.check_service(spec, scripts, protocol, self.services)
         if protocol != "http" and not declared.known:
@@ -327,6 +330,7 @@ class Mesh:
         account: str = "",
         labels: Mapping[str, str] | None = None,
         ports: Mapping[int, int] | None = None,
+        tunnels: bool = False,
     ) -> Gateway:
         """Add a gateway. It joins in the background, like a service.
 
@@ -336,11 +340,12 @@ class Mesh:
             account: Its service account. The default is its name.
             labels: The labels for the selectors of Gateways. The default is ``istio: ingressgateway``.
             ports: The port where it listens, by the port of the Gateway server. Only for ports that differ.
+            tunnels: It takes the tunnels of services, as with ``meshd gateway --tunnels``.
         """
         sorted_labels = tuple(sorted((labels or {"istio": "ingressgateway"}).items()))
         node = f"{name}-{len(self.gateways) + 1}"
         workload = Account(namespace, account or name, name, sorted_labels)
-        gateway = self._machines.gateway(workload, node, ports or {}, self.control)
+        gateway = self._machines.gateway(workload, node, ports or {}, self.control, tunnels=tunnels)
         self.gateways.append(gateway)
         self._joining.append(gateway.proxy)
         self._unsettled = True

@@ -325,8 +325,10 @@ class WorkloadSpec:
     binds: tuple[str, ...] = ()
     sidecar: bool = True
     group: str = ""
+    tunnel: bool = False
 
 
+TUNNEL_PORT = 15009
 FIRST_BIND_PORT = 20_000
 """The local port of a workload's first bind."""
 MAX_SEPARATE_MACHINES = 5
@@ -419,9 +421,10 @@ class Machines:
 
         settings = SidecarSettings(
             upstream=Address(LOOPBACK, spec.port),
-            inbound=ListenAddress(Address("", INBOUND_PORT), explicit=True),
+            inbound=ListenAddress(Address(LOOPBACK if spec.tunnel else "", INBOUND_PORT), explicit=True),
             outbound=ListenAddress(OUTBOUND, explicit=True),
-            advertise=Address(workload.ip, 0),
+            advertise=None if spec.tunnel else Address(workload.ip, 0),
+            tunnel=spec.tunnel,
             binds=tuple(workload.binds.values()),
             workload=Account(spec.namespace, spec.account, spec.service, spec.labels, spec.group),
             state=self._directory / name,
@@ -438,11 +441,15 @@ class Machines:
         note = partial(self._note_record, workload.name)
         return ProxyProcess(name, program, self.host(workload.ip, workload.name), note)
 
-    def gateway(self, account: Account, node: str, ports: Mapping[int, int], control: ControlProcess) -> Gateway:
+    def gateway(
+        self, account: Account, node: str, ports: Mapping[int, int], control: ControlProcess, *, tunnels: bool
+    ) -> Gateway:
         """Add a machine with a gateway, and start it."""
         ip, _ = self._machine()
         settings = GatewaySettings(
             ports=tuple(PortMap(port, Address("", bound)) for port, bound in ports.items()),
+            tunnels=Address(ip, TUNNEL_PORT) if tunnels else None,
+            advertise=ip,
             workload=account,
             state=self._directory / node,
             adapters=self.adapters,

@@ -605,7 +605,8 @@ class EnvoyDataPlane:
         return "" if self._was_ready else WASM_LOADING
 
     def close_revoked(self) -> None:
-        """Envoy gets the bans with its next secrets."""
+        """Envoy gets the bans with its next secrets. This process has only the links of tunnels."""
+        self._engine.deps.tls.close_revoked()
 
     def set_level(self, level: str) -> None:
         self._level = level

@@ -8,6 +8,7 @@ import os
 from collections.abc import Collection, Mapping
 from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import attrs
 
@@ -34,6 +35,9 @@ from meshd.protocol.messages.proxy import MAX_LISTEN_PORTS, ListenPort, Registra
 from meshd.protocol.snapshot.ports import with_listen_ports
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.admin.server import Action
+
+if TYPE_CHECKING:
+    from meshd.app.proxy.tunnels import GatewayTunnels
 
 logger = logging.getLogger(__name__)
 
@@ -88,6 +92,7 @@ class GatewayRole:
         """
         self.settings = settings
         self.reserved = reserve_gateway_ports(settings, deps)
+        self.tunnels = _create_tunnels(settings, deps)
         self._listen_ports = listen_ports(self.reserved, deps) if public_ports is None else public_ports
         self.node = _node(settings, deps.hostname)
         self.state = proxy_state("gateway", settings, self.node, os.environ)
@@ -106,6 +111,8 @@ class GatewayRole:
     def create_source(self, parts: ProxyParts) -> SnapshotSource:
         settings = self.settings
         deps = parts.deps
+        if self.tunnels is not None:
+            self.tunnels.attach(parts)
         if settings.is_standalone:
             return self._from_files(parts)
         access = discovery.find_control(settings.control, os.environ, deps.wall_clock)
@@ -162,6 +169,8 @@ class GatewayRole:
             routes_instances=not self.settings.envoy,
             listen_ports=tuple(ports)[:MAX_LISTEN_PORTS],
         )
+        if self.tunnels is not None:
+            registration = self.tunnels.with_address(registration, access)
         identity = NodeIdentity(workload.namespace, self._account(), self.node, self.state, registration)
         return create_control_source(access, identity, self.settings, parts)
 
@@ -189,13 +198,18 @@ class GatewayRole:
         return RolePages(admin={}, health={})
 
     def create_jobs(self, parts: ProxyParts) -> list[Job]:
-        return [partial(self._local_clients.follow, parts.applier.apply)]
+        jobs: list[Job] = [partial(self._local_clients.follow, parts.applier.apply)]
+        if self.tunnels is not None:
+            jobs.append(partial(self.tunnels.run, parts))
+        return jobs
 
     def adapt(self, snapshot: Snapshot) -> Snapshot:
         return self._local_clients.adapt(with_listen_ports(snapshot, self._listen_ports))
 
     def note_applied(self, received: Snapshot, adapted: Snapshot) -> None:  # noqa: ARG002 - the interface has it
         """Log the ports of ``--port`` without a server."""
+        if self.tunnels is not None:
+            self.tunnels.adopt(received)
         self._local_clients.note_applied(received)
         served = {port for listener in received.listeners for port in (listener.port, *listener.server_ports)}
         unused = frozenset(mapping.port for mapping in self.settings.ports) - served if served else frozenset()
@@ -228,6 +242,14 @@ class GatewayRole:
         from meshd.config.documents.publish import site_url
 
         return {"sites": ",".join(site_url(site, self._listen_ports) for site in self.settings.sites)}
+
+
+def _create_tunnels(settings: GatewaySettings, deps: ProcessDependencies) -> GatewayTunnels | None:
+    if settings.tunnels is None:
+        return None
+    from meshd.app.proxy.tunnels import GatewayTunnels
+
+    return GatewayTunnels(settings, deps)
 
 
 def _node(settings: GatewaySettings, hostname: str) -> str:

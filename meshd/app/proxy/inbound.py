@@ -73,6 +73,9 @@ def reserve_inbound_port(settings: SidecarSettings, deps: ProcessDependencies) -
     port = settings.inbound.address.port if before is None or settings.inbound.fixed else before.port
     listener = listen(deps, attrs.evolve(settings.inbound, address=Address(LOOPBACK, port)), FLAG)
     assert listener is not None
+    if settings.tunnel and not settings.captured:
+        # Callers come through the tunnel.
+        return InboundPort(listener.address, (listener,))
     # A successor finds the port by this address.
     address = resources.named[FLAG] = Address("", listener.address.port)
     return InboundPort(address, (listener,))

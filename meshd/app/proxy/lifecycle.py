@@ -19,6 +19,7 @@ from __future__ import annotations
 import logging
 import os
 from collections.abc import Sequence
+from functools import partial
 from typing import Generic, TypeVar
 
 import attrs
@@ -117,6 +118,7 @@ class Proxy(Generic[RoleT]):
             await self._drain_east_west()
         else:
             await self.leave()
+            await self._drain_tunnels(stopping=True)
             await self.parts.data_plane.drain()
         await self._finish()
 
@@ -126,15 +128,22 @@ class Proxy(Generic[RoleT]):
         async with trio.open_nursery() as drain_nursery:
             drain_nursery.start_soon(self.parts.data_plane.drain)
             await trio.sleep(self.parts.engine.deps.limits.drain_grace)
+            drain_nursery.start_soon(run_job, partial(self._drain_tunnels, stopping=True))
             self._stop_source()
             await trio.sleep(PORT_CLOSE_TIME)
             await self.leave()
+
+    async def _drain_tunnels(self, *, stopping: bool) -> None:
+        if self.role.tunnels is not None:
+            await self.role.tunnels.drain(self.parts.engine.drain_timeout(stopping=stopping))
 
     async def hand_over(self, *, renamed: bool = False) -> None:
         """Stop after a hot restart. The successor keeps our registration, unless it has another name."""
         self.readiness.note_hand_over()
         self._stop_source()
-        await self.parts.data_plane.hand_over()
+        async with trio.open_nursery() as drain_nursery:
+            drain_nursery.start_soon(run_job, partial(self._drain_tunnels, stopping=False))
+            await self.parts.data_plane.hand_over()
         if renamed:
             await trio.sleep(REGISTRATION_TIME)
             await self.leave()
@@ -163,9 +172,12 @@ class Proxy(Generic[RoleT]):
 
 
 def _is_east_west_gateway(engine: Engine) -> bool:
-    """Whether the proxy forwards the calls from other networks of the mesh."""
+    """Whether the proxy forwards the calls from other networks of the mesh, or those of tunnels."""
     if engine.config is None:
         return False
+    tunnels = engine.config.snapshot.tunnels
+    if tunnels is not None and tunnels.permits:
+        return True
     # The clusters cannot show this: in a large mesh, a process loads each one at its first use.
     listeners = engine.config.snapshot.listeners
     return any(chain.name.startswith(MESH_NAME_PREFIX) for listener in listeners for chain in listener.chains)

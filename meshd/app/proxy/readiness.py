@@ -67,7 +67,8 @@ class ProxyReadiness:
         self._status.instance.note_ready()
 
     def _no_traffic_reason(self) -> str:
-        return self._source.waiting_for() or self._data_plane.ready.reason or self._unbound_reason()
+        reason = self._source.waiting_for() or self._data_plane.ready.reason or self._unbound_reason()
+        return reason or self._status.instance.tunnel_problem
 
     def _unbound_reason(self) -> str:
         """A proxy without any of its sockets serves nobody."""

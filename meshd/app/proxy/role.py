@@ -43,6 +43,14 @@ class RolePages(NamedTuple):
     health: Mapping[str, Action]
 
 
+class Tunnels(Protocol):
+    """The end of tunnels in a proxy with ``--tunnel`` or ``--tunnels``: see ``tunnels.py``."""
+
+    async def drain(self, seconds: float) -> None:
+        """Take no new callers, and wait at most so long for the connections that the data plane does not have."""
+        ...
+
+
 class Role(SnapshotRole, Protocol):
     """``SidecarRole`` or ``GatewayRole``."""
 
@@ -74,6 +82,11 @@ class Role(SnapshotRole, Protocol):
     @property
     def merges_metrics(self) -> bool:
         """Whether the health port has a page with the metrics of both the proxy and the application."""
+        ...
+
+    @property
+    def tunnels(self) -> Tunnels | None:
+        """None without the flag."""
         ...
 
     def wrap_network(self, network: Network) -> Network:

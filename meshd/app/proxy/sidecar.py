@@ -45,6 +45,7 @@ from meshd.proxy.upstream.inbound import with_original_destinations, with_origin
 if TYPE_CHECKING:
     from meshd.app.proxy.auto_upstream import AutoUpstream
     from meshd.app.proxy.health import Application
+    from meshd.app.proxy.tunnels import SidecarTunnels
     from meshd.proxy.dns.leases import AddressLeases
 
 
@@ -123,6 +124,7 @@ class SidecarRole:
         """Checks the application. None without ``--upstream``, unless ``--captured`` and ``--group`` give it a probe."""
         self.auto_upstream = _create_auto_upstream(settings)
         """With ``--upstream auto``, it takes the place of ``application``."""
+        self.tunnels = _create_tunnels(settings, deps, status)
         self._interception = InterceptionMode(lambda: settings.captured and allows_foreign_sources())
         self._follows_interception = settings.captured and follows_interception
         self._dns_addresses = _create_dns_addresses(settings)
@@ -151,12 +153,14 @@ class SidecarRole:
     # The parts that it adds to the proxy.
 
     def wrap_network(self, network: Network) -> Network:
+        if self.tunnels is not None:
+            network = self.tunnels.client
         if self.auto_upstream is not None:
             return self.auto_upstream.wrap_network(network)
         return BothLoopbacks(network, self._loopback_ports) if self._loopback_ports else network
 
     def create_source(self, parts: ProxyParts) -> SnapshotSource:
-        return SidecarSources(self.settings, self.ports, self.application, parts).choose()
+        return SidecarSources(self.settings, self.ports, self.application, parts, self.tunnels).choose()
 
     def create_pages(self, parts: ProxyParts, metrics: Action, admin_ports: Collection[int]) -> RolePages:
         settings = self.settings
@@ -190,6 +194,8 @@ class SidecarRole:
             jobs += open_dns(self.settings, self._dns_addresses, parts.deps, engine, limits)
         if self._follows_interception:
             jobs.append(partial(self._interception.follow, parts.applier.apply))
+        if self.tunnels is not None:
+            jobs.append(partial(self.tunnels.run, parts))
         return jobs
 
     # Snapshots.
@@ -217,6 +223,8 @@ class SidecarRole:
         return attrs.evolve(snapshot, listeners=others)
 
     def note_applied(self, received: Snapshot, adapted: Snapshot) -> None:
+        if self.tunnels is not None:
+            self.tunnels.adopt(received)
         if self._follows_interception:
             self._interception.note_applied(received)
         if self.auto_upstream is not None:
@@ -249,6 +257,14 @@ def _create_application(settings: SidecarSettings, status: ProxyStatus, *, is_st
     from meshd.app.proxy.health import Application
 
     return Application(upstream, status, commands=settings.exec_probes, is_starting=is_starting)
+
+
+def _create_tunnels(settings: SidecarSettings, deps: ProcessDependencies, status: ProxyStatus) -> SidecarTunnels | None:
+    if not settings.tunnel:
+        return None
+    from meshd.app.proxy.tunnels import SidecarTunnels
+
+    return SidecarTunnels(settings, deps.network, status.instance)
 
 
 def _create_auto_upstream(settings: SidecarSettings) -> AutoUpstream | None:

@@ -141,6 +141,16 @@ class Instance:
         """Whether the proxy has finished its start. Later faults do not reset it."""
         self.has_taken_over = False
         """Whether the predecessor of an east-west gateway has closed its port."""
+        self.tunnel_problem = ""
+        """Why a sidecar with ``--tunnel`` has no tunnel now."""
+        self.open_tunnels: tuple[str, ...] | None = ()
+        """See ``Registration.open_tunnels``."""
+
+    def set_open_tunnels(self, hosts: tuple[str, ...] | None) -> None:
+        """The tunnels of a gateway may have changed."""
+        if hosts != self.open_tunnels:
+            self.open_tunnels = hosts
+            self.changes.announce()
 
     def set_health(self, health: Health) -> None:
         """A check or a probe of the application has a new result."""

@@ -397,7 +397,8 @@ class WorkerSupervisor:
         return next((worker.loading for worker in self._workers if worker.pid and worker.loading), "")
 
     def close_revoked(self) -> None:
-        """Workers do this themselves when they get the bans."""
+        """Workers do this themselves when they get the bans. This process has only the links of tunnels."""
+        self._engine.deps.tls.close_revoked()
 
     def set_level(self, level: str) -> None:
         self._level = level

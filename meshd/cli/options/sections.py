@@ -20,7 +20,7 @@ _SIDECAR: Final = {
     COMMON: "upstream service version namespace protocol outbound bind",
     **_JOINING,
     "Workload": "service-account label group long-polls exec-probes",
-    "Networking": "inbound advertise upstream-source dns captured",
+    "Networking": "tunnel inbound advertise upstream-source dns captured",
     "Without a control plane": "config plain",
     **_PROXY,
     "Set by sidecar injection": "node-capture istio-agent app-*",
@@ -29,7 +29,7 @@ SECTIONS: Final[Mapping[str, Mapping[str, str]]] = {
     "sidecar": _SIDECAR,
     "run": _SIDECAR,
     "gateway": {
-        COMMON: "config port publish acme redirect-www print-yaml",
+        COMMON: "config port tunnels publish acme redirect-www print-yaml",
         "Sites of --publish": "strip-prefix host-header cert key",
         **_JOINING,
         "Workload": "name namespace service-account label",

@@ -316,6 +316,8 @@ class ProxyFlags(NamedTuple):
         """The settings with the values of these flags and of Istio's variables, which ``metadata`` overrides."""
         if self.detach and not self.takeover:
             raise typer.BadParameter("needs --takeover", param_hint="--detach")
+        if getattr(settings, "tunnel", False) and (self.envoy or self.workers not in (None, 1)):
+            raise typer.BadParameter("this needs a single process: omit --envoy and --workers", param_hint="--tunnel")
         if self.port_offset is not None:
             settings = with_port_offset(settings, self.port_offset)
         return attrs.evolve(

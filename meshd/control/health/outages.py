@@ -91,5 +91,11 @@ OUTAGES: Final = {
         "have a process that is not serving traffic",
         "read the logs of the proxies",
     ),
+    ProblemKind.TUNNEL: (
+        Check.PROXIES,
+        ERROR,
+        "have a tunnel that does not work",
+        "check the gateway with --tunnels, and the way to its port",
+    ),
     ProblemKind.OWN_LISTENER: (Check.PROXIES, ERROR, "have a closed listener", "read their logs, and restart them"),
 }

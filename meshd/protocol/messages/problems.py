@@ -15,6 +15,7 @@ SUBJECTS: Final = {
     ProblemKind.OWN_STATE: "the state directory",
     ProblemKind.OWN_PROCESS: "a process of the proxy",
     ProblemKind.OWN_LISTENER: "a listener of the proxy",
+    ProblemKind.TUNNEL: "a tunnel",
     ProblemKind.BUG: "a bug in meshd",
     ProblemKind.FAILING_JOB: "a background job that keeps failing",
     ProblemKind.LOST_OUTPUT: "the output of the process",

@@ -90,6 +90,9 @@ from meshd.request.exchange import (
 
 _CAPTURING_LISTENERS: Final = frozenset({VIRTUAL_INBOUND, VIRTUAL_OUTBOUND})
 LOOP_REASON: Final = "the proxy captures its own connections: run it as the user in `meshd capture install --proxy-uid`"
+RELAYED_REASON: Final = (
+    "a tunnel carries only mutual TLS of the mesh, and this port has none: check its PeerAuthentication"
+)
 MAX_REMEMBERED_PROTOCOLS: Final = 4
 """The selection of a chain is not remembered for a client that offers more, because its list may have 16 KiB."""
 
@@ -107,13 +110,15 @@ class NewConnection:
         tunnel_host: The host that the client has named with CONNECT, or "".
     """
 
-    __slots__ = ("bound", "connection", "listener", "load_balancer", "session", "tunnel_host")
+    __slots__ = ("bound", "connection", "is_relayed", "listener", "load_balancer", "session", "tunnel_host")
 
     def __init__(self, connection: Connection, listener: str, bound: Address, tunnel_host: str = "") -> None:
         self.connection: Final = connection
         self.listener: Final = listener
         self.bound: Final = bound
         self.tunnel_host: Final = tunnel_host
+        self.is_relayed = False
+        """Whether it comes through the tunnel to a gateway, where anybody can connect."""
         self.load_balancer: Address | None = None
         """The address of the load balancer, when it opened the connection for a client."""
         self.session: ReuseSession | None = None
@@ -235,6 +240,9 @@ async def _accept_on_chain(
         if not closed_without_data(connection):
             _refuse_without_chain(context, accepted, matched, sniffed)
         return None
+    if accepted.is_relayed and not _requires_mesh_identity(found):
+        context.refuse(connection, name, "no_filter_chain", RELAYED_REASON)
+        return None
     chain = matched.listener.chains_by_id[id(found)]
     if found.tls is not None:
         reusable = _allows_reuse(accepted, config, matched, sniffed, found)
@@ -266,6 +274,11 @@ async def _accept_on_chain(
         tcp.carries_requests = _is_passthrough_http(info, sniffed)
         chosen.tcp = tcp
     return chosen
+
+
+def _requires_mesh_identity(chain: FilterChain) -> bool:
+    tls = chain.tls
+    return tls is not None and tls.of_the_mesh and tls.require_client_certificate and not tls.trust_anyone
 
 
 def _record_tls_client(context: DownstreamContext, path: CallPath) -> None:

@@ -251,12 +251,23 @@ class Acceptor:
         self.connections.start_soon(self._run_connection, wire.server, source, tunnel_host)
         return wire.client
 
+    def accept_relayed(self, connection: net.Connection) -> bool:
+        """Accept a caller that a gateway has relayed (``proxy/tunnels/``). False when a limit is reached."""
+        if self.connections is None or not self.listening or not self._has_room():
+            return False
+        source = self._count_connection(connection)
+        if source is not None:
+            self.connections.start_soon(partial(self._run_connection, is_relayed=True), connection, source)
+        return source is not None
+
     def _expects_proxy_protocol(self) -> bool:
         """Whether each connection starts with a PROXY protocol header, as load balancers send it."""
         listener = self._config().listeners.get(self.name)
         return listener is not None and listener.listener.proxy_protocol
 
-    async def _run_connection(self, connection: net.Connection, source: str, tunnel_host: str = "") -> None:
+    async def _run_connection(
+        self, connection: net.Connection, source: str, tunnel_host: str = "", *, is_relayed: bool = False
+    ) -> None:
         """The task of one connection. ``source`` is the key under which the limit for each client has counted it."""
         counters = self._context.counters
         name = self.name
@@ -264,6 +275,7 @@ class Acceptor:
         gauge.inc()
         counters.accepted.labels(name).inc()
         accepted = NewConnection(connection, name, self.address, tunnel_host)
+        accepted.is_relayed = is_relayed
         try:
             if self._expects_proxy_protocol():
                 accepted.load_balancer = connection.peer

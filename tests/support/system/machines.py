@@ -273,8 +273,12 @@ class NetworkMachine:
     def output(self, command: str) -> str:
         return run_command(self.namespace.command("sh", "-c", command), env=self.environment, cwd=self.home).stdout
 
+    def has_ended(self, index: int) -> bool:
+        """Whether a command of ``start`` has ended. The first one has the index 0."""
+        return self._running[index].poll() is not None
+
     def stop(self) -> None:
-        stop(self._running)
+        stop([each for each in self._running if each.poll() is None])
         for log in sorted(self.home.glob("log-*")):
             print(f"{log}:\n{log.read_text(errors='replace')}")  # noqa: T201 - pytest shows it when the test fails
 

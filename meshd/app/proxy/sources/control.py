@@ -92,6 +92,7 @@ class ControlSource:
             self.agent.call_reports.set_child(instance.child_exit_code)
         if instance.container is not None:
             self.agent.set_container(*instance.container)
+        self.agent.set_open_tunnels(instance.open_tunnels)
         if instance.has_taken_over:
             self.agent.announce_takeover()
 

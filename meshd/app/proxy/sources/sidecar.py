@@ -27,6 +27,7 @@ from meshd.proxy.upstream.inbound import CALLED_HOST
 
 if TYPE_CHECKING:
     from meshd.app.proxy.health import Application
+    from meshd.app.proxy.tunnels import SidecarTunnels
 
 logger = logging.getLogger(__name__)
 
@@ -51,6 +52,7 @@ class SidecarSources:
     ports: SidecarPorts
     application: Application | None
     parts: ProxyParts
+    tunnels: SidecarTunnels | None = None
 
     def choose(self) -> SnapshotSource:
         """The files of ``--config``, else a control plane, else a source that waits for one.
@@ -133,7 +135,10 @@ class SidecarSources:
             group=workload.group,
             envoy=bool(settings.envoy),
             dns=settings.dns is not None,
+            tunnel=settings.tunnel,
         )
+        if self.tunnels is not None:
+            self.tunnels.join(access, self._node)
         self._prepare_application(address.host)
         identity = NodeIdentity(workload.namespace, _account(workload), self._node, self._state, registration)
         return create_control_source(access, identity, settings, self.parts, inbound=inbound)

@@ -1,0 +1,155 @@
+"""Connects the two ends of tunnels with the rest of a proxy. Only ``--tunnel`` and ``--tunnels`` load this module."""
+
+from __future__ import annotations
+
+import logging
+import math
+from typing import Final
+
+import attrs
+import trio
+
+from meshd.app.process.runtime import ProcessDependencies, listen
+from meshd.app.proxy.inbound import LOOPBACK
+from meshd.app.proxy.parts import ProxyParts
+from meshd.app.proxy.route import find_route
+from meshd.app.proxy.status import Instance
+from meshd.app.settings import ControlAccess, GatewaySettings, ListenAddress, SidecarSettings
+from meshd.errors import ProblemKind, RuntimeProblem
+from meshd.net.abc import Network
+from meshd.net.address import Address
+from meshd.net.owners import run_job
+from meshd.net.sniffing import ClientHello
+from meshd.protocol.messages.proxy import Registration
+from meshd.protocol.snapshot.root import Snapshot
+from meshd.proxy.tunnels.gateway import RETURN_TIME, TunnelServer
+from meshd.proxy.tunnels.sidecar import TunnelClient
+
+logger = logging.getLogger(__name__)
+
+REPORT_DELAY: Final = 3.0
+"""Seconds in which a tunnel usually opens or returns. Until then, its absence is no problem for `meshd check`."""
+REPORT_INTERVAL: Final = 0.1
+"""Minimum seconds between two registrations of a gateway. All its tunnels return at once after a restart."""
+NOT_OPEN: Final = "the tunnel is not open yet"
+NOT_ACCEPTED: Final = (
+    "the control plane sends no tunnels to this gateway: run the gateway in the namespace istio-system, and upgrade "
+    "the control plane to this release"
+)
+
+
+class SidecarTunnels:
+    """The ``Tunnels`` of a sidecar."""
+
+    def __init__(self, settings: SidecarSettings, network: Network, instance: Instance) -> None:
+        self._settings = settings
+        self.client = TunnelClient(network, self._find_destination)
+        self._has_snapshot = False
+        instance.tunnel_problem = NOT_OPEN
+
+    def _find_destination(self, port: int, _hello: ClientHello) -> Address | None:
+        if not self._settings.captured:
+            return None
+        advertised = self._settings.advertise
+        return Address(advertised.host if advertised else LOOPBACK, port)
+
+    def join(self, access: ControlAccess, node: str) -> None:
+        """The sidecar registers at this control plane."""
+        self.client.node = node
+        self.client.control_host = self._settings.tunnel_control_host or access.addresses[0].host
+
+    def adopt(self, snapshot: Snapshot) -> None:
+        self._has_snapshot = True
+        self.client.adopt(snapshot)
+
+    async def run(self, parts: ProxyParts) -> None:
+        parts.engine.deps.registry.gauge("meshd_tunnels", "Tunnels that work.").labels().follow(
+            lambda: self.client.count
+        )
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(run_job, self.client.run, parts.engine)
+            await self._report(parts)
+
+    async def _report(self, parts: ProxyParts) -> None:
+        report_at = math.inf
+        reported = ""
+        while True:
+            changed = self.client.changed
+            problem = "; ".join(self.client.problems()) if self._has_snapshot else ""
+            parts.status.instance.tunnel_problem = "" if self.client.count else problem or NOT_OPEN
+            report_at = min(report_at, trio.current_time() + REPORT_DELAY) if problem else math.inf
+            is_due = not problem or trio.current_time() >= report_at
+            if is_due and problem != reported:
+                reported = problem
+                logger.log(logging.WARNING if problem else logging.INFO, "%s", problem or "the tunnel works again")
+                parts.status.diagnostics.set_problem(RuntimeProblem(ProblemKind.TUNNEL, "--tunnel", problem))
+            with trio.move_on_at(math.inf if is_due else report_at):
+                await changed.wait()
+
+    async def drain(self, seconds: float) -> None:  # noqa: ARG002 - the engine has the connections
+        self.client.leave()
+
+
+class GatewayTunnels:
+    """The ``Tunnels`` of a gateway."""
+
+    def __init__(self, settings: GatewaySettings, deps: ProcessDependencies) -> None:
+        """Bind the port.
+
+        Raises:
+            StartError: it is not available.
+        """
+        assert settings.tunnels is not None
+        self._public_host = settings.tunnels.host
+        self._advertise = settings.advertise
+        listener = listen(deps, ListenAddress(Address("", settings.tunnels.port), explicit=True), "tunnels")
+        assert listener is not None, "this port cannot be switched off"
+        self._listener = listener
+        self._changed = trio.Event()
+        self._server: TunnelServer | None = None
+        self._parts: ProxyParts | None = None
+
+    def attach(self, parts: ProxyParts) -> None:
+        """The other parts exist now, and no snapshot has arrived yet."""
+        self._parts = parts
+        self._server = TunnelServer(self._listener, parts.deps.network, parts.engine, lambda: self._changed.set())  # noqa: PLW0108 - the event changes
+        if parts.deps.resources.has_predecessor:
+            parts.status.instance.set_open_tunnels(None)
+
+    def with_address(self, registration: Registration, access: ControlAccess) -> Registration:
+        """Callers reach the port as they would reach a sidecar on this machine."""
+        return attrs.evolve(
+            registration,
+            address=self._advertise or find_route(access).first_source,
+            anywhere=not self._advertise,
+            tunnel_host=self._public_host,
+            tunnel_port=self._listener.address.port,
+        )
+
+    def adopt(self, snapshot: Snapshot) -> None:
+        assert self._server is not None
+        assert self._parts is not None
+        self._server.adopt(snapshot)
+        problem = RuntimeProblem(ProblemKind.TUNNEL, "--tunnels", NOT_ACCEPTED if snapshot.tunnels is None else "")
+        diagnostics = self._parts.status.diagnostics
+        if problem.text and problem not in diagnostics.problems:
+            logger.warning("--tunnels: %s", problem.text)
+        diagnostics.set_problem(problem)
+
+    async def run(self, parts: ProxyParts) -> None:
+        assert self._server is not None
+        await parts.status.accepts_traffic.wait()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(run_job, self._server.run)
+            if parts.deps.resources.has_predecessor:
+                # Callers keep the instances of the predecessor, whose tunnels are moving here.
+                await trio.sleep(RETURN_TIME)
+            while True:
+                self._changed = trio.Event()
+                parts.status.instance.set_open_tunnels(self._server.open_tunnels())
+                await trio.sleep(REPORT_INTERVAL)
+                await self._changed.wait()
+
+    async def drain(self, seconds: float) -> None:
+        assert self._server is not None
+        await self._server.drain(seconds)
