@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -145,6 +146,11 @@ class PublishFlags(NamedTuple):
         typer.Option("--print-yaml", help="Print the resources of --publish as a file for --config, and exit."),
     ] = False
 
+    def loopback_ports(self) -> frozenset[int]:
+        """The ports of the servers that ``--publish`` gives without a host."""
+        matches = (re.search(r"=\s*(?:http://)?:?([0-9]{1,5})/?\s*$", text.lower()) for text in self.publish or ())
+        return frozenset(int(match[1]) for match in matches if match)
+
     def sites(self, acme: AcmeSettings | None) -> Sequence[tuple[Site, Destination]]:
         """The sites of ``--publish`` with their settings, each with one of its servers."""
         if not self.publish:
@@ -238,6 +244,7 @@ def gateway(
         mesh=MeshFiles(mesh_config, mesh_networks),
         acme=acme,
         published=published,
+        loopback_ports=publish_flags.loopback_ports(),
         sites=tuple(dict.fromkeys(site for site, _ in sites)),
         istio_metrics=istio_metrics or ListenAddress(None),
     )

@@ -63,8 +63,8 @@ class ApplicationFlags(NamedTuple):
             "--upstream",
             parser=upstream_address,
             metavar="[HOST]:PORT",
-            help="The application's address. The default host is 127.0.0.1. For `meshd run`, `auto` finds its port, "
-            "and holds requests while it restarts.",
+            help="The application's address. Without a host, it is at 127.0.0.1 or ::1. For `meshd run`, `auto` finds its "
+            "port, and holds requests while it restarts.",
         ),
     ] = None
     upstream_source: Annotated[
@@ -284,9 +284,12 @@ def prepare_sidecar(flags: SidecarFlags) -> SidecarSettings:
         flags.namespace, flags.service_account, application.service, tuple(sorted(labels.items())), integration.group
     )
     upstream = AUTO_UPSTREAM if application.upstream is AUTO else application.upstream
+    # A source address belongs to one family.
+    loopback_ports = [upstream.port] if upstream and not (upstream.host or application.upstream_source) else []
     return SidecarSettings(
         finds_upstream=application.upstream is AUTO,
         upstream=Address(upstream.host or "127.0.0.1", upstream.port) if upstream else None,
+        loopback_ports=frozenset(loopback_ports),
         upstream_source=application.upstream_source,
         protocol=application.protocol,
         long_polls=application.long_polls,

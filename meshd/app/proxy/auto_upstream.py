@@ -29,6 +29,7 @@ from meshd.app.settings import AUTO_PORT, AUTO_UPSTREAM
 from meshd.errors import ConnectionLost
 from meshd.net.abc import AcknowledgedConnection, Connection, Listener, Network
 from meshd.net.address import Address
+from meshd.net.owners import run_job
 from meshd.net.timers import next_tick
 from meshd.protocol.snapshot.cluster import Cluster, Endpoint, EndpointGroup
 from meshd.protocol.snapshot.names import inbound_cluster
@@ -133,7 +134,7 @@ class AutoUpstream:
         try:
             async with trio.open_nursery() as inspection_nursery:
                 if inspection is not None:
-                    inspection_nursery.start_soon(self._find_protocols, inspection)
+                    inspection_nursery.start_soon(run_job, self._find_protocols, inspection)
                 await self._search(find_sockets, apply, inspection)
         finally:
             self._is_resting = False
@@ -168,7 +169,7 @@ class AutoUpstream:
             if address is None or self._protocol_at(address) not in {None, PortProtocol.UNKNOWN}:
                 continue
             async with trio.open_nursery() as timer_nursery:
-                timer_nursery.start_soon(self._note_slow_answer, address)
+                timer_nursery.start_soon(run_job, self._note_slow_answer, address)
                 protocol = await inspection.find_protocol(address)
                 timer_nursery.cancel_scope.cancel()
             if protocol is not None:

@@ -20,6 +20,7 @@ from meshd.app.process import runtime
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.app.proxy import discovery
 from meshd.app.proxy.localhost import LocalClients, find_addresses
+from meshd.app.proxy.loopback import BothLoopbacks, loopback_ports
 from meshd.app.proxy.parts import ProxyParts
 from meshd.app.proxy.ports import listen_ports, reserve_gateway_ports
 from meshd.app.proxy.role import IstioAgentAddresses, Job, RolePages
@@ -106,7 +107,8 @@ class GatewayRole:
     # The source of snapshots.
 
     def wrap_network(self, network: Network) -> Network:
-        return network
+        ports = loopback_ports(self.settings, self.reserved.listeners)
+        return BothLoopbacks(network, ports) if ports else network
 
     def create_source(self, parts: ProxyParts) -> SnapshotSource:
         settings = self.settings

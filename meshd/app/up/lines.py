@@ -94,7 +94,7 @@ class OwnAddress(NamedTuple):
 
     address: Address
     is_exposed: bool
-    protocol: PortProtocol = PortProtocol.HTTP
+    protocol: PortProtocol
 
 
 def own_address(record: Mapping[str, Any]) -> OwnAddress | None:

@@ -169,6 +169,33 @@ def test_two_checkouts_run_side_by_side(tmp_path):
         assert (one.stop(), other.stop()) == (0, 0)
 
 
+def test_a_second_checkout_does_not_start_on_the_store_of_the_first(tmp_path):
+    port, one, other = free_port(), tmp_path / "one", tmp_path / "other"
+    store = tmp_path / "store.py"
+    store.write_text(
+        f"import os, socket\nserver = socket.create_server(('127.0.0.1', int(os.getenv('DB_PORT', {port}))))\n"
+        "while True: server.accept()[0].sendall(b'ready')"
+    )
+    for project in (one, other):
+        write_procfile(project, db=f"{sys.executable} {store}", release="touch migrated")
+    (other / ".env.test").write_text("URL=test:${DB_PORT}")
+
+    def run_other() -> tuple[int, str]:
+        return finished(other, *UP, "--", "printenv", "URL")
+
+    with running_up(one) as first:
+        first.wait_for(rf"db listens at 127.0.0.1:{port} \(plain TCP")
+        # Both belong to one user.
+        (other / "run").mkdir(mode=0o700)
+        (other / "run/projects").symlink_to(one / "run/projects")
+        code, text = run_other()
+        assert (code, f"db needs port {port}, which belongs to db in {one}" in text) == (78, True), text
+        assert not (other / "migrated").exists()
+        (other / ".env").write_text("DB_PORT=${MESH_DB_PORT}\nURL=development")
+        code, text = run_other()
+        assert (code, bool(re.search(r"^test:\d+$", text, re.MULTILINE))) == (0, True), text
+
+
 def test_a_command_runs_against_the_mesh(tmp_path):
     write_procfile(tmp_path, api=f"sleep 1; {SERVER} $PORT")
     (tmp_path / ".env").write_text("http_proxy=http://127.0.0.1:1\n")

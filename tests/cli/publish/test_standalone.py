@@ -63,3 +63,8 @@ def test_with_acme_a_local_name_has_https_too() -> None:
 def test_invalid_flags(flags: PublishFlags, message: str) -> None:
     with pytest.raises(typer.BadParameter, match=message):
         flags.sites(None)
+
+
+def test_only_a_server_without_a_host_may_be_at_both_loopback_addresses() -> None:
+    servers = (":1", "2", "http://:3/", "127.0.0.1:4", "[::1]:5", "api:6")
+    assert PublishFlags([f"a.test={server}" for server in servers]).loopback_ports() == {1, 2, 3}
