@@ -15,7 +15,7 @@ from meshd.analysis.describe.subject import describe
 from meshd.analysis.explain.config import MeshConfiguration
 from meshd.analysis.explain.hops import explain
 from meshd.analysis.explain.request import ExplainRequest
-from meshd.analysis.protections.changes import change_findings, next_coverage, next_report
+from meshd.analysis.protections.changes import ProtectionReport, change_findings, next_coverage, next_report
 from meshd.analysis.traffic.comparison import compare
 from meshd.analysis.traffic.proposals.checks import config_pair
 from meshd.analysis.traffic.proposals.registry import propose
@@ -141,3 +141,15 @@ def test_a_description_from_files_reads_them_once(tmp_path: Path) -> None:
 
     once = parser_lines(partial(load, [file]))
     assert 0 < parser_lines(partial(describe_from_files, inputs.host(0), "default", [file])) < 1.5 * once
+
+
+def test_a_route_for_sidecars_compiles_no_gateway(tmp_path: Path) -> None:
+    mesh = Mesh("many-sites", 2, tmp_path)
+    before = (*mesh.documents, *documents(http_gateway("public", namespace="istio-system")))
+    old_mesh = mesh.builder.build(before)
+    after = tuple({each.key: each for each in (*before, *mesh.route)}.values())
+    old = next_coverage(None, before, old_mesh, (GATEWAY,))
+    compiled = old.compile(old.gateways[0])
+    report = ProtectionReport(old.config, old.compiled, ())
+    new = next_coverage(report, after, mesh.builder.build(after), (GATEWAY,))
+    assert new.compile(new.gateways[0]) is compiled

@@ -387,7 +387,8 @@ class CompiledProxies:
 
     def __init__(self, mesh: Mesh, earlier: CompiledProxies | None) -> None:
         self._settings: object = (mesh.config, mesh.envoy_filters, mesh.proxy_configs)
-        self._routes: object = (mesh.gateways, mesh.virtual_services, mesh.services, mesh.nginx)
+        bound = [routes for routes in mesh.virtual_services if routes.resource.gateways]
+        self._routes: object = (mesh.gateways, bound, mesh.services, mesh.nginx)
         self._results: dict[Hashable, CompiledProxy] = {}
         self._earlier: Mapping[Hashable, CompiledProxy] = {}
         self._has_same_routes = False
