@@ -16,6 +16,7 @@ from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import Document
 from meshd.config.yaml.loader import Loader
+from meshd.config.yaml.namespaces import PREFIX
 from meshd.disk import bounded
 from meshd.errors import ConfigError
 from meshd.testing.declarations import Declarations
@@ -47,7 +48,9 @@ def yaml_files(path: Path) -> list[Path]:
     """A file, or the YAML files and the JSON files with resources in a directory and its subdirectories, in order."""
     if not path.is_dir():
         return [path]
-    files = (each for each in path.rglob("*") if has_suffix(each) and each.is_file())
+    # A namespace directory is often a link, which ``rglob`` does not follow.
+    links = (each for each in path.rglob(f"{PREFIX}*") if each.is_symlink())
+    files = {each for root in (path, *links) for each in root.rglob("*") if has_suffix(each) and each.is_file()}
     return sorted(each for each in files if has_suffix(each, YAML_SUFFIXES) or not _is_other_json(each))
 
 

@@ -135,7 +135,7 @@ def declared_services(declarations: Declarations, services: Mapping[str, Service
 
 
 def required_services(
-    names: Iterable[str], documents: Sequence[Document], declared: Sequence[DeclaredService]
+    names: Iterable[str], documents: Sequence[Document], declared: Sequence[DeclaredService], namespace: str = "default"
 ) -> tuple[DeclaredService, ...]:
     """The declared services that are necessary for a call to (or from) these names.
 
@@ -143,8 +143,9 @@ def required_services(
         names: Services, workloads or hosts: ``reviews``, ``ratings-v1``, ``shop.example.com``.
         documents: The configuration.
         declared: The declared services that the test has not added.
+        namespace: That of the short names.
     """
-    hosts = {resolve(name, "default") for name in names}
+    hosts = {resolve(name, namespace) for name in names}
     required = set(hosts)
     for name in names:
         # The name of a workload consists of its service and a version.

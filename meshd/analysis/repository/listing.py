@@ -14,6 +14,7 @@ import attrs
 from meshd.config.documents.directory import DEFAULT_DIRECTORY_LIMITS, unreadable_finding
 from meshd.config.documents.files import read_problem
 from meshd.config.model.findings import Finding
+from meshd.config.yaml.namespaces import namespace_below
 from meshd.config.yaml.parser import DEFAULT_LIMITS, parse
 
 MAX_LISTED_FILES: Final = 1_000_000
@@ -57,20 +58,20 @@ def read_fields(path: Path) -> Mapping[str, Any]:
 
 
 def list_files(paths: Sequence[Path], projects: Collection[Path], *, recursive: bool) -> Listing:
-    """Follow links, but read each directory once. Hidden directories count only in ``projects``."""
+    """Follow links, but read each directory once for each namespace. Hidden directories count only in ``projects``."""
     files: dict[str, ListedPath] = {}
     findings: list[Finding] = []
-    seen: set[str] = set()
+    seen: set[tuple[str, str | None]] = set()
     pending = deque(ListedPath(str(path), in_project=path in projects) for path in paths)
     while pending:
         listed = pending.popleft()
         if not os.path.isdir(listed.path):  # noqa: PTH112 - It does not raise PermissionError.
             files[listed.path] = files.get(listed.path, listed) if listed.level else listed
             continue
-        real_path = os.path.realpath(listed.path)
-        if real_path in seen or (listed.level and not (recursive and _is_entered(listed))):
+        reading = os.path.realpath(listed.path), namespace_below(listed.path)
+        if reading in seen or (listed.level and not (recursive and _is_entered(listed))):
             continue
-        seen.add(real_path)
+        seen.add(reading)
         if len(files) + len(pending) > MAX_LISTED_FILES:
             findings.append(unreadable_finding("", f"there are more than {MAX_LISTED_FILES} files"))
             break

@@ -26,6 +26,7 @@ from meshd.config.documents.directory import DirectoryStore
 from meshd.config.documents.source import Pending, Source
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.loader import Loader
+from meshd.config.yaml.namespaces import PREFIX, namespace_below
 from meshd.control.sources.files import FileSource, make_watcher
 from meshd.control.sources.kubernetes.conversion import mark_unknown_content
 from meshd.control.sources.kubernetes.events import PodEvents
@@ -102,6 +103,9 @@ def open_store(
         return _open_cluster(settings, state, deps, events)
     if is_etcd(settings.store):
         return _open_etcd(settings, state, deps)
+    if (namespace := namespace_below(str(settings.store))) is not None:
+        # The history and backups have only the paths within the store.
+        raise StartError(f"--store {settings.store}: name the directory that contains {PREFIX}{namespace}")
     history = History(state / "history", "--mesh-config")
     copies = settings.replaced_files or state / HIDDEN_REPLACED_FILES
     replaced = ReplacedFiles(copies, lambda: history.recorded, deps.wall_clock)

@@ -7,7 +7,8 @@ then by content). The functions here block: call them in a thread if the storage
 - The files are ``*.yaml``, ``*.yml`` and ``*.json`` in any letter case, in all subdirectories that are not hidden.
   A file that was given by name is always read.
 - Another file that looks like configuration causes a warning (``files.skipped_reason``).
-- Symbolic links are followed, but each directory is read only once, so that loops end.
+- Symbolic links are followed, but each directory is read only once, so that loops end. A namespace directory
+  (``config/yaml/namespaces.py``) may have the same content as another one, so this counts for each namespace.
 - Anything that cannot be read causes a finding, and the previous content stays in force.
 """
 
@@ -50,6 +51,7 @@ from meshd.config.kinds.problems import NO_OBJECT, SYNTAX_ERROR, Level
 from meshd.config.model.findings import CANNOT_BE_READ, FILE_SKIPPED, Finding
 from meshd.config.yaml.document import Key, Origin
 from meshd.config.yaml.loader import Loader
+from meshd.config.yaml.namespaces import namespace_below
 from meshd.config.yaml.parser import too_large_error
 from meshd.grouping import grouped
 from meshd.incremental.persistent import CHUNK_SIZE, ChunkCache, SortedMap, changed_keys
@@ -111,7 +113,8 @@ class _Scan:
     other_files: dict[str, _OtherFile] = attrs.Factory(dict)
     findings: list[Finding] = attrs.Factory(list)
     uncertain: list[str] = attrs.Factory(list)
-    seen: set[tuple[int, int]] = attrs.Factory(set)
+    seen: dict[tuple[int, int], set[str | None]] = attrs.Factory(dict)
+    """The namespaces for which each directory was read."""
     directories: dict[str, tuple[int, int]] = attrs.Factory(dict)
     """The device and inode of each directory."""
     has_links: bool = False
@@ -448,9 +451,12 @@ class DirectoryStore:
 
     def _add_directory(self, scan: _Scan, path: str, status: os.stat_result, level: int) -> None:
         identity = (status.st_dev, status.st_ino)
-        if identity in scan.seen:
+        namespace, read_for = namespace_below(path), scan.seen.setdefault(identity, set())
+        if namespace in read_for:
             return
-        scan.seen.add(identity)
+        # A notification names only one path of a directory that is mounted twice.
+        scan.has_links |= bool(read_for)
+        read_for.add(namespace)
         scan.directories[path] = identity
         if level > self._limits.max_levels:
             scan.findings.append(

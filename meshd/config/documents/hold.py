@@ -30,6 +30,7 @@ from meshd.config.kinds.registry import CORE, GATEWAY_API, INGRESS, NETWORKING
 from meshd.config.model.discovery.kubernetes import may_be_gateway_pod
 from meshd.config.model.findings import HELD_BACK, Finding
 from meshd.config.yaml.document import Document, Key, Origin
+from meshd.config.yaml.namespaces import directory_namespace
 from meshd.config.yaml.protections import PROTECTION_KINDS
 from meshd.grouping import grouped
 from meshd.incremental.persistent import ChunkCache
@@ -76,7 +77,7 @@ class _Unreadable:
 
     origin: Origin
     namespace: str = ""
-    """Only in a cluster. In a file, the namespace may be the mistake."""
+    """Only in a cluster or a namespace directory. In any other file, the namespace may be the mistake."""
     since: str = "~"
     """The creation time of an object that was never valid; otherwise a text that sorts after all times."""
 
@@ -194,7 +195,11 @@ def _find_unreadable(
     else:
         paths = {finding.origin.file for finding in sources.findings if finding.level is Level.ERROR}
         paths.update(path for (key, _), path in (sources.kept or {}).items() if path and key.kind in PROTECTION_KINDS)
-        yield from (_Unreadable(Origin(path or sources.name)) for path in paths if PurePath(path).name != "lost+found")
+        yield from (_in_file(Origin(path or sources.name)) for path in paths if PurePath(path).name != "lost+found")
+
+
+def _in_file(origin: Origin) -> _Unreadable:
+    return _Unreadable(origin, directory_namespace(origin.file) or "")
 
 
 def _unreadable_entry(entry: Entry, running: Mapping[Key, Sequence[Entry]], *, in_cluster: bool) -> _Unreadable | None:
@@ -210,7 +215,7 @@ def _unreadable_entry(entry: Entry, running: Mapping[Key, Sequence[Entry]], *, i
         return None
     origin = attrs.evolve(errors[0].origin, column=0)
     if not in_cluster or entry.key is None:
-        return _Unreadable(origin)
+        return _in_file(origin)
     if entry.invalid is None or has_valid_version:
         return _Unreadable(origin, entry.key.namespace)
     return _Unreadable(origin, entry.key.namespace, entry.invalid.creation_timestamp or "~")
@@ -321,7 +326,7 @@ def _shared_namespaces(entries: Iterable[Entry]) -> set[str]:
 
 
 def _may_belong(unreadable: _Unreadable, route: Document, shared_namespaces: Container[str]) -> bool:
-    """In a cluster, the mistake of one team must not stop the others."""
+    """The mistake of one team must not stop the others."""
     namespace = unreadable.namespace
     if not namespace or namespace == route.namespace or namespace in shared_namespaces:
         return True

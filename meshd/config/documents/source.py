@@ -12,6 +12,7 @@ from typing import Any, Final, Generic, Protocol, TypeAlias, TypeVar, runtime_ch
 
 import attrs
 
+from meshd.config.documents.confinement import confined, confinement_problems
 from meshd.config.documents.substitute import reduced_resource, restrictive_policy
 from meshd.config.kinds.fields import TRUE
 from meshd.config.kinds.problems import NO_OBJECT, Level, limit_problems
@@ -21,6 +22,7 @@ from meshd.config.model.findings import CANNOT_BE_READ, Finding, load_findings, 
 from meshd.config.validation.registry import validate_written
 from meshd.config.yaml.document import Document, Key, Origin
 from meshd.config.yaml.loader import Loader, LoadResult
+from meshd.config.yaml.namespaces import directory_namespace
 from meshd.config.yaml.protections import PROTECTION_KINDS
 from meshd.errors import MeshdError
 from meshd.incremental.persistent import ChunkCache, SortedMap, changed_keys
@@ -237,6 +239,26 @@ def read_entries(loader: Loader, text: bytes | str, file: str, rank: float = OPE
 
 def entry_of(loader: Loader, loaded: LoadResult, rank: float = OPERATOR_RANK) -> Entry:
     """Validate an object that was read."""
+    file = loaded.origin.file
+    if directory_namespace(file) is None:
+        return _validated_entry(loader, loaded, rank)
+    return _confined_entry(_validated_entry(loader.for_file(file), loaded, rank))
+
+
+def _confined_entry(entry: Entry) -> Entry:
+    """An entry of a namespace directory. Its substitute must not affect other namespaces either."""
+    document = entry.document
+    if document is None:
+        return attrs.evolve(entry, stand_in=entry.stand_in and confined(entry.stand_in))
+    errors = tuple(problem_finding(problem, document) for problem in confinement_problems(document))
+    remainder = confined(document)
+    if not errors:
+        return attrs.evolve(entry, document=remainder)
+    stand_in = remainder and attrs.evolve(remainder, stands_in=True)
+    return attrs.evolve(entry, document=None, findings=(*errors, *entry.findings), invalid=document, stand_in=stand_in)
+
+
+def _validated_entry(loader: Loader, loaded: LoadResult, rank: float) -> Entry:
     findings = load_findings(loaded)
     document, invalid = loaded.document, loaded.without_resource
     if document is not None:
@@ -247,10 +269,16 @@ def entry_of(loader: Loader, loaded: LoadResult, rank: float = OPERATOR_RANK) ->
         findings += tuple(problem_finding(problem, document) for problem in limit_problems(problems))
         if any(finding.level is Level.ERROR for finding in findings):
             document, invalid = None, document
-    substitute = None if document else restrictive_policy(loader, loaded) or reduced_resource(loader, loaded)
+    substitute = None if document else _substitute_for(loader, loaded)
     may_protect = document is None and _may_protect(loaded, substitute)
     file, readable = loaded.origin.file, loaded.readable
     return Entry(loaded.key, document, findings, rank, file, invalid, readable, substitute, loaded.creates, may_protect)
+
+
+def _substitute_for(loader: Loader, loaded: LoadResult) -> Document | None:
+    # What was allowed for another namespace must not be allowed for this one. What it denies stays as it is.
+    strictest = loaded.is_misplaced and look_up_json(loaded.value, "spec", "action") != "DENY"
+    return restrictive_policy(loader, loaded, strictest=strictest) or reduced_resource(loader, loaded)
 
 
 def _may_protect(loaded: LoadResult, substitute: Document | None) -> bool:

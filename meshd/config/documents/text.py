@@ -25,6 +25,7 @@ from meshd.config.kinds.fields import Map, Metadata, UntypedResource
 from meshd.config.kinds.registry import kind_of
 from meshd.config.yaml.document import Document, Key, Origin
 from meshd.config.yaml.loader import Loader, LoadResult
+from meshd.config.yaml.namespaces import directory_namespace
 from meshd.config.yaml.parser import parse, split_documents
 from meshd.config.yaml.writer import to_yaml
 from meshd.durations import format_duration
@@ -138,8 +139,22 @@ def read_written(
             if is_alone
             else list_items.text_of(loaded, index) or to_yaml(loaded.value)
         )
-        objects.append(WrittenResource(loaded.key, loaded.value, text, loaded.origin, entry))
+        written = WrittenResource(loaded.key, loaded.value, text, loaded.origin, entry)
+        objects.append(written if directory_namespace(file) is None else _self_contained(written, loaded))
     return tuple(objects), tuple(others)
+
+
+def _self_contained(written: WrittenResource, loaded: LoadResult) -> WrittenResource:
+    """A resource of a namespace directory, with a text that has the same meaning anywhere else."""
+    namespace, document = written.key.namespace, written.entry.document
+    value = {**written.value, "metadata": {**_metadata_of(written.value), "namespace": namespace}}
+    if document is not None and loaded.document is not None and document.resource is not loaded.document.resource:
+        spec = {name: each for name, each in value["spec"].items() if name != "export_to"}
+        value["spec"] = {**spec, "exportTo": list(document.resource.exportTo)}
+        return attrs.evolve(written, value=value, text=to_yaml(value))
+    if value == written.value:
+        return written
+    return attrs.evolve(written, value=value, text=written.with_metadata("namespace", namespace))
 
 
 @attrs.define

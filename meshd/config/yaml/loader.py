@@ -60,6 +60,7 @@ from meshd.config.kinds.registry import (
 )
 from meshd.config.yaml import hints
 from meshd.config.yaml.document import Document, Key, Origin, Path
+from meshd.config.yaml.namespaces import directory_namespace, foreign_namespace_error, placement_problem
 from meshd.config.yaml.parser import DEFAULT_LIMITS, Limits, ParseResult, Tree, parse, too_many_error
 from meshd.config.yaml.positions import Node, Positions, pack_mark
 from meshd.config.yaml.protections import PROTECTION_KINDS, may_be_protection
@@ -188,6 +189,8 @@ class LoadResult:
     """The Secret that another program creates for the object."""
     may_protect: bool = False
     """For an error without a ``key``: whether the words of its document may be those of a protection."""
+    is_misplaced: bool = False
+    """Whether it names another namespace than its directory. ``key`` and ``value`` then have that of the directory."""
 
     def origin_of(self, problem: Problem) -> Origin:
         """The position of a problem."""
@@ -226,7 +229,7 @@ class Loader:
 
     Args:
         limits: The limits for a text.
-        namespace: The namespace of documents that name none.
+        namespace: The namespace of documents that name none, unless their directory has one (``namespaces.py``).
         without_certificate: The level of the finding for a server of a Gateway that names no certificate. None if the
             process orders such certificates itself (``--acme``).
         on_bug: Gets an unexpected exception and the name of its resource, which is then invalid. None: it is raised.
@@ -266,7 +269,8 @@ class Loader:
         objects = list(islice(objects_of(parsed.trees, file), limit + 1))
         if len(objects) > limit:
             objects, parsed = [], ParseResult(problems=(too_many_error(limit, "objects"),))
-        results = [self._object(*each, text) for each in objects]
+        read = self._object if directory_namespace(file) is None else self.for_file(file)._confined_object
+        results = [read(*each, text) for each in objects]
         for syntax_problem in parsed.problems:
             problem = Problem(SYNTAX_ERROR, Level.ERROR, (), str(syntax_problem))
             origin = Origin(file, syntax_problem.line, syntax_problem.column)
@@ -279,6 +283,11 @@ class Loader:
         other = copy.copy(self)
         other.namespace = namespace
         return other
+
+    def for_file(self, file: str) -> Loader:
+        """The same with the namespace of a file's directory, if it has one."""
+        namespace = directory_namespace(file)
+        return self if namespace is None else self.in_namespace(namespace)
 
     def load_settings(self, source: str, file: str, name: str) -> LoadResult:
         """A file that contains only a MeshConfig or MeshNetworks, as the ConfigMap that would contain it.
@@ -301,6 +310,30 @@ class Loader:
             raise bug
         self._on_bug(bug, str(key))
         return error((), bug_message(bug), at_value=False)
+
+    def _confined_object(self, value: Any, marks: Positions, origin: Origin, text: _Text) -> LoadResult:
+        """An object of a namespace directory. It never gets the key of a resource outside that namespace."""
+        metadata = value.get("metadata") if isinstance(value, dict) else None
+        written = metadata.get("namespace") if isinstance(metadata, dict) else None
+        is_misplaced = bool(written) and written != self.namespace
+        if is_misplaced:
+            value = {**value, "metadata": {**value["metadata"], "namespace": self.namespace}}
+        loaded = self._object(value, marks, origin, text)
+        key = loaded.key
+        if key is None:
+            return loaded
+        if problem := placement_problem(text.file, key.group, key.kind):
+            may_protect = may_be_protection(repr(value))
+            return LoadResult(origin, named=loaded.named, problems=(problem,), marks=marks, may_protect=may_protect)
+        if not is_misplaced:
+            return loaded
+        return attrs.evolve(
+            loaded,
+            document=None,
+            without_resource=loaded.without_resource or loaded.document,
+            problems=(foreign_namespace_error(str(written), self.namespace), *loaded.problems),
+            is_misplaced=True,
+        )
 
     def _object(self, value: Any, marks: Positions, origin: Origin, text: _Text) -> LoadResult:
         try:

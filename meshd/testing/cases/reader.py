@@ -10,13 +10,14 @@ import attrs
 
 from meshd.analysis.explain.decision import Verdict
 from meshd.config.kinds.conversion import Converter, suggestion
-from meshd.config.kinds.fields import Map, Metadata
+from meshd.config.kinds.fields import DEFAULT_NAMESPACE, Map, Metadata
 from meshd.config.kinds.problems import SCHEMA_ERROR, SYNTAX_ERROR, Level, Problem, error
 from meshd.config.model.findings import CANNOT_BE_READ, Finding
 from meshd.config.validation.fields import check_with
 from meshd.config.yaml.document import Origin, format_path
 from meshd.config.yaml.document import Path as FieldPath
 from meshd.config.yaml.loader import objects_of
+from meshd.config.yaml.namespaces import directory_namespace
 from meshd.config.yaml.parser import SyntaxProblem, Tree, parse
 from meshd.disk import bounded
 from meshd.protocol.snapshot.regex import full_match
@@ -72,6 +73,11 @@ class Suite:
         """The position of a field."""
         line, column = self.tree.marks.locate(path, value=value)
         return Origin(str(self.file), line, column)
+
+    @property
+    def namespace(self) -> str:
+        """The namespace of the services for which the document names none."""
+        return _namespace_of(self.file)
 
     @property
     def configuration(self) -> tuple[Path, ...]:
@@ -139,8 +145,31 @@ def _read_tests(
         if test is not None and not problems:
             metadata = tree.value.get("metadata")
             name = metadata.get("name") if isinstance(metadata, dict) else None
-            suites.append(Suite(str(name or file.stem), test, file, tree))
+            suites.append(Suite(str(name or file.stem), _in_namespace(test, tree, _namespace_of(file)), file, tree))
         findings += [_finding(problem, tree, file) for problem in problems]
+
+
+def _namespace_of(file: Path) -> str:
+    return directory_namespace(str(file)) or DEFAULT_NAMESPACE
+
+
+def _in_namespace(test: MeshTest, tree: Tree, namespace: str) -> MeshTest:
+    """A test whose services and expected routes are in a namespace, unless they name one."""
+    if namespace == DEFAULT_NAMESPACE:
+        return test
+
+    def placed(case: Case) -> Case:
+        route = case.expect.route
+        if route is None or route.resource is None or "/" in route.resource:
+            return case
+        route = attrs.evolve(route, resource=route.resource.replace(" ", f" {namespace}/", 1))
+        return attrs.evolve(case, expect=attrs.evolve(case.expect, route=route))
+
+    services = {
+        name: each if tree.marks.has(("services", name, "namespace")) else attrs.evolve(each, namespace=namespace)
+        for name, each in test.services.items()
+    }
+    return attrs.evolve(test, services=Map(services), cases=tuple(map(placed, test.cases)))
 
 
 def _structure(value: dict[str, Any], converter: Converter) -> tuple[MeshTest | None, tuple[Problem, ...]]:

@@ -207,7 +207,7 @@ class _CaseRunner:
         """Add all workloads that a case needs, and set their responses."""
         hosts = {name for name in (_host(case), case.from_) if name}
         known = topology.declared_services(self._declarations, self._mesh.services)
-        for declared in topology.required_services(hosts, self._documents, known):
+        for declared in topology.required_services(hosts, self._documents, known, self._suite.namespace):
             self._add(declared.name, Service(namespace=declared.namespace))
         if case.through:
             self._add_gateway(case.through)

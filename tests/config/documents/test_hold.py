@@ -357,3 +357,13 @@ def test_a_new_pod_runs_the_routes_that_are_older_than_the_protection():
         route(name, creationTimestamp=f"{year}-01-01T00:00:00Z") for name, year in (("old", 2020), ("new", 2022))
     )
     assert held_in_cluster(RouteHold(), old, new, without_scope(creationTimestamp="2021-01-01T00:00:00Z")) == {"new"}
+
+
+@with_restart
+def test_an_unreadable_file_of_a_namespace_directory_holds_only_its_routes(process, step):
+    (process.root / "namespace=staging").mkdir()
+    own = route("preview", rule("/", "web.staging.svc.cluster.local"), hosts=["preview.example.com"])
+    process.write(**{"namespace=staging/deny": BROKEN, "blog": NEW, "preview": own})
+    step(process)
+    assert set(process.held) == {"preview"}
+    assert "blog" in process.specs

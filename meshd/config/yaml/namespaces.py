@@ -1,0 +1,67 @@
+"""Namespace directories: a directory named ``namespace=NAME`` holds the files of one namespace. Pure.
+
+The rule needs only the path of a file. So it also holds for the texts in the history, in a backup and in the copy of the
+last valid configuration, and the directory's own content can be a read-only mount.
+
+This module has the rules for names and kinds. ``config/documents/confinement.py`` has those for the content.
+"""
+
+from __future__ import annotations
+
+import posixpath
+import re
+from typing import Final
+
+from meshd.config.kinds.problems import Problem, error
+from meshd.config.kinds.registry import APPS, CORE, EXTENSIONS, MESHD, NETWORKING, SECURITY, TELEMETRY
+from meshd.text import printable
+
+PREFIX: Final = "namespace="
+_DIRECTORY: Final = re.compile(rf"(?:^|/){PREFIX}([^/]*)/")
+_NAME: Final = re.compile(r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?")
+_PRIVILEGED: Final = ("istio-system", "meshd-system")
+"""Their resources apply to the whole mesh, or to the gateways of all namespaces."""
+_KINDS: Final = {
+    SECURITY: ("AuthorizationPolicy", "PeerAuthentication", "RequestAuthentication"),
+    NETWORKING: ("VirtualService", "DestinationRule", "ServiceEntry", "Sidecar", "ProxyConfig", "EnvoyFilter"),
+    TELEMETRY: ("Telemetry",),
+    EXTENSIONS: ("WasmPlugin", "TrafficExtension"),
+    MESHD: ("AccessList", "Adapter", "HeaderPolicy", "Password", "Quota", "RateLimit", "Rollout"),
+    CORE: ("Service", "Secret", "ServiceAccount"),
+    APPS: ("Deployment", "DaemonSet", "StatefulSet", "ReplicaSet"),
+    "batch": ("Job", "CronJob"),
+}
+"""The kinds whose effect can be limited to a namespace, by group. A new kind is rejected until it is listed."""
+
+
+def directory_namespace(file: str) -> str | None:
+    """The namespace of a file's directory; None if it has none. The outermost one counts, so its content cannot choose."""
+    found = _DIRECTORY.search(posixpath.normpath(file)) if PREFIX in file else None
+    return found[1] if found else None
+
+
+def namespace_below(directory: str) -> str | None:
+    """The same for the files in a directory."""
+    return directory_namespace(f"{directory}/file")
+
+
+def placement_problem(file: str, group: str, kind: str) -> Problem | None:
+    """Why a file cannot have a resource of this kind."""
+    namespace = directory_namespace(file)
+    if namespace is None:
+        return None
+    directory = printable(f"{PREFIX}{namespace}")
+    if not _NAME.fullmatch(namespace):
+        return error((), f"the directory {directory} names no namespace: use at most 63 of a-z, 0-9 and -")
+    if namespace in _PRIVILEGED:
+        return error((), f"the resources of {namespace} affect other namespaces: move them out of {directory}")
+    if kind not in _KINDS.get(group, ()):
+        return error(("kind",), f"the kind {kind} can affect other namespaces: move this resource out of {directory}")
+    return None
+
+
+def foreign_namespace_error(written: str, namespace: str) -> Problem:
+    """The error for a resource that names another namespace than its directory."""
+    hint = "remove this field, or move the resource out of that directory"
+    message = f'the directory {PREFIX}{namespace} cannot have resources of the namespace "{written}": {hint}'
+    return error(("metadata", "namespace"), printable(message))
