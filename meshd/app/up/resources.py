@@ -13,12 +13,13 @@ from typing import Final
 from meshd.analysis.analyzers.istio.annotations import SUPPRESS
 from meshd.app.settings import AUTO_PORT
 from meshd.app.up.plan import GATEWAY_LABELS, MAIN_SERVICE, host_of
-from meshd.config.model.discovery.services import ANY_HTTP
+from meshd.config.model.discovery.services import HTTP_OR_TCP
 
 GATEWAY: Final = "up"
 MAIN_HOSTS: Final = ("localhost", "127.0.0.1")
 """Further hosts of the main service, for clients that cannot resolve names below ``localhost``."""
 _NO_WORKLOAD: Final = "MD0037"
+_UNDECLARED_PROTOCOL: Final = "IST0118"
 _WITHOUT_EFFECT: Final = "MD0051"
 _NETWORKING: Final = "networking.istio.io/v1"
 
@@ -39,10 +40,13 @@ def _resources(services: Sequence[str], gateway_port: int) -> Iterator[Resource]
     yield _resource(_NETWORKING, "Gateway", GATEWAY, {"selector": GATEWAY_LABELS, "servers": [server]})
     for service in services:
         # The Service exists before its sidecar and after it, so the route is always valid.
-        ports = [{"name": "http", "port": AUTO_PORT, "appProtocol": ANY_HTTP}]
+        # Its protocol is detected, as in Compose, so a database needs no Service of its own.
+        ports = [{"name": "app", "port": AUTO_PORT, "appProtocol": HTTP_OR_TCP}]
         spec = {"selector": {"app": service}, "ports": ports}
         # A process may exit, and the launcher reports that itself.
-        yield _resource("v1", "Service", service, spec, annotations={SUPPRESS: _NO_WORKLOAD})
+        yield _resource(
+            "v1", "Service", service, spec, annotations={SUPPRESS: f"{_NO_WORKLOAD},{_UNDECLARED_PROTOCOL}"}
+        )
         yield _route(service)
 
 

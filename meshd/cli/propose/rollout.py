@@ -9,7 +9,7 @@ from typing import Any, Final
 from meshd.cli.clients.traffic import evaluate_traffic
 from meshd.cli.clock import wall_clock
 from meshd.cli.config.client import find_resources, send_request
-from meshd.config.kinds.fields import TRUE
+from meshd.config.kinds.fields import DEFAULT_NAMESPACE, TRUE
 from meshd.config.kinds.security import DRY_RUN
 from meshd.config.yaml.parser import read_values
 from meshd.errors import StartError
@@ -105,4 +105,4 @@ def _policies_text(policies: Iterable[Resource]) -> str:
 
 
 def _policy_name(policy: Resource) -> str:
-    return f"{policy['metadata']['namespace']}/{policy['metadata']['name']}"
+    return f"{policy['metadata'].get('namespace', DEFAULT_NAMESPACE)}/{policy['metadata']['name']}"

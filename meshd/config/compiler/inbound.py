@@ -70,6 +70,8 @@ class InboundPort:
     """Whether to use HTTP/2 to the application, whatever the protocol is."""
     any_version: bool = False
     """Whether it is HTTP, and the proxy uses the HTTP version of each client."""
+    sets_caller: bool = False
+    """See ``FilterChain.sets_caller``."""
 
     @property
     def cluster(self) -> str:
@@ -122,6 +124,7 @@ def _service_ports(view: ProxyView, sidecar: Sidecar | None) -> dict[int, Inboun
                 pool=pool or connection_pool(view.inbound_rules(service), port.number),
                 http2=port.http2,
                 any_version=port.any_version,
+                sets_caller=port.sets_caller,
             )
     for number in scope.app_ports:
         # The first configuration can precede the workload's own service.
@@ -326,7 +329,7 @@ class ChainBuilder:
         if chain_type.http:
             filters = with_grpc_web(inbound_policies.http, served.protocol)
             manager = attrs.evolve(self.connection_settings.sidecar_http(), route_table=served.cluster, filters=filters)
-            return FilterChain(served.http_chain, match, tls=tls, http=manager)
+            return FilterChain(served.http_chain, match, tls=tls, http=manager, sets_caller=served.sets_caller)
         filters = inbound_policies.tcp
         if served.protocol is Protocol.AUTO:
             filters += tcp_denials(inbound_policies.http, inbound_policies.tcp, port)

@@ -68,6 +68,7 @@ FEATURES: Final[tuple[Feature, ...]] = (
     Feature("passwords on other routes of a service", 14, "RoutePasswords", protects=False),
     Feature("the removal of a password from other paths", 14, "CredentialRemoval", protects=False),
     Feature("redirects to HTTPS before a login page", 14, "HttpsRedirect", protects=False),
+    Feature("the caller's identity at a port for HTTP or TCP", 14, "FilterChain.sets_caller", protects=False),
     Feature("closed sites at localhost", 14, "LocalSites", protects=False),
     # `meshd intercept` itself reports the sidecars of its service that lack this.
     Feature("", 14, "ProcessSettings.intercepts", protects=False),

@@ -244,6 +244,8 @@ class FilterChain:
     the proxy explains why it refuses a plaintext connection."""
     local_only: LocalOnly | None = None
     """Set if the chain refuses clients on other machines."""
+    sets_caller: bool = False
+    """Whether the requests get ``CALLER_HEADER`` although the port has protocol detection."""
 
     @property
     def kind(self) -> str:
@@ -261,9 +263,10 @@ class FilterChain:
         """Whether an inbound chain reads every connection with the mesh's mutual TLS as HTTP.
 
         Only then does the application get ``CALLER_HEADER``. At a port with protocol detection, some requests pass
-        as TCP, and would lack it.
+        as TCP, and would lack it. ``sets_caller`` accepts that.
         """
-        return self.tls is not None and self.tls.of_the_mesh and self.match.application_protocols in ((), MESH_ALPN)
+        has_mesh_tls = self.tls is not None and self.tls.of_the_mesh
+        return has_mesh_tls and (self.sets_caller or self.match.application_protocols in ((), MESH_ALPN))
 
     def closed(self, reason: str) -> FilterChain:
         """A replacement that closes the connections of this chain. Without it, another chain could get them."""

@@ -16,6 +16,7 @@ from meshd.analysis.explain.config import Labels, MeshConfiguration
 from meshd.analysis.traffic.names import calls_text, short_service
 from meshd.analysis.traffic.narrowing import Narrowing
 from meshd.analysis.traffic.proposals.paths import SEGMENT, has_pattern, path_patterns, variable_segment_paths
+from meshd.analysis.traffic.proposals.portability import Portability
 from meshd.analysis.traffic.proposals.services import hosts_sharing_workloads, target_ports
 from meshd.analysis.traffic.simulation import CallConfiguration, Callers
 from meshd.analysis.traffic.variants import PATH, PossibleRequest, plain_request
@@ -103,6 +104,7 @@ class PolicyProposal:
     """The number of calls to services without workloads in the mesh. They need no policy."""
     notes: tuple[str, ...] = ()
     """The other calls without a rule, and what the policies allow beyond the calls."""
+    portability: Portability = Portability()
 
 
 @attrs.frozen
@@ -151,7 +153,11 @@ def propose_policies(
         else:
             groups.setdefault((service.namespace, service.selector), []).append(arrival)
     multi_port = _multi_port_workloads(config.mesh.services)
-    policies = [_propose_policy(config, key[1], groups[key], multi_port=key in multi_port) for key in sorted(groups)]
+    portability = Portability.of(config)
+    policies = [
+        _propose_policy(config, key[1], groups[key], portability, multi_port=key in multi_port)
+        for key in sorted(groups)
+    ]
     # A policy without a selector in the root namespace would apply to the whole mesh.
     stay_open = {config.mesh.root_namespace, *(each.namespace for each in config.mesh.services if each.host in unknown)}
     for namespace in filter(is_complete, sorted({namespace for namespace, _ in groups} - stay_open)):
@@ -161,7 +167,8 @@ def propose_policies(
     # Policies for services do not affect these requests. The calls that the gateway makes for them have their own kinds.
     left_out.pop(_AT_GATEWAY, None)
     notes = [f"there is no rule for {calls_text(each)}: {reason}" for reason, each in left_out.items()]
-    return PolicyProposal(named, outside, (*notes, *_broad_rule_notes(named), *_effect_notes(config, named)))
+    notes += (*_broad_rule_notes(named), *_effect_notes(config, named))
+    return PolicyProposal(named, outside, tuple(notes), portability)
 
 
 def has_rule(kind: CallKind) -> bool:
@@ -247,13 +254,13 @@ class _Rewrites:
 
 
 def _propose_policy(
-    config: MeshConfiguration, selector: Labels, arrivals: list[_Arrival], *, multi_port: bool
+    config: MeshConfiguration, selector: Labels, arrivals: list[_Arrival], portability: Portability, *, multi_port: bool
 ) -> ProposedPolicy:
     """The policy for the workloads of one selector."""
     services = {each.service.host: each.service for each in arrivals}
     first = min(services.values(), key=lambda service: (len(service.name), service.name))
     used = {(each.service.host, each.calls.kind.port) for each in arrivals}
-    targets = {(host, port): tuple(sorted(target_ports(config, services[host], port))) for host, port in used}
+    targets = {(host, port): portability.ports(target_ports(config, services[host], port)) for host, port in used}
     operations: dict[str, dict[tuple[str, Ports], list[_Arrival]]] = {}
     for each in arrivals:
         kind = each.calls.kind

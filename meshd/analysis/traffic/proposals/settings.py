@@ -12,9 +12,11 @@ from typing import Final
 
 from meshd.analysis.explain.config import MeshConfiguration
 from meshd.analysis.traffic.names import count_text
+from meshd.analysis.traffic.proposals.portability import Portability
 from meshd.analysis.traffic.report import minute_text
 from meshd.config.model.discovery.services import Service
-from meshd.config.model.hosts import covers, resolve
+from meshd.config.model.hosts import MESH, covers, resolve
+from meshd.config.model.routing.rules import gateways_of
 from meshd.config.yaml.flow import flow_yaml
 from meshd.durations import describe_milliseconds
 from meshd.grouping import grouped
@@ -48,7 +50,7 @@ def propose_sidecars(
         wanted: Selects the namespaces by their services.
         unknown: Services whose calls are not recorded. They stay visible for all callers.
     """
-    mesh = config.mesh
+    mesh, portability = config.mesh, Portability.of(config)
     called = grouped((namespace, each) for each in calls if (namespace := namespace_of(each.kind.caller)))
     selected = {service.namespace for service in mesh.services if wanted(service)}
     # The Sidecar of the root namespace applies to all namespaces. One in a namespace replaces it, with its limits.
@@ -63,6 +65,7 @@ def propose_sidecars(
         remote_hosts = {f"{each.namespace}/{each.host}" for each in services if each.namespace != namespace}
         visible = ["./*", f"{mesh.root_namespace}/*", *sorted(remote_hosts)]
         yield _resource_yaml(
+            portability,
             f"The callers in this namespace use {count_text(len(hosts), 'service')}. {_basis_comment(called[namespace])}.",
             ("Sidecar", "default", namespace),
             {"egress": [{"hosts": visible}]},
@@ -71,7 +74,8 @@ def propose_sidecars(
 
 def propose_timeouts(config: MeshConfiguration, calls: Iterable[RecordedCalls], wanted: ServiceFilter) -> Iterator[str]:
     """A VirtualService with a timeout for each service with enough requests."""
-    rules = config.mesh.virtual_services
+    rules = [rule for rule in config.mesh.virtual_services if MESH in gateways_of(rule)]
+    portability = Portability.of(config)
     taken: set[tuple[str, str]] = set()
     routed = {resolve(host, rule.namespace) for rule in rules for host in rule.resource.hosts}
     for service, requests in _requests_by_service(config, calls, wanted):
@@ -84,20 +88,22 @@ def propose_timeouts(config: MeshConfiguration, calls: Iterable[RecordedCalls], 
             continue
         ports = [each.number for each in service.ports if each.protocol.may_be_http]
         timeout = max(MIN_TIMEOUT, math.ceil(slowest * TIMEOUT_FACTOR / 1000))
+        host = portability.host(service)
         yield _resource_yaml(
+            portability,
             f"99.9 % of the requests take at most {describe_milliseconds(slowest)}; the timeout is {TIMEOUT_FACTOR} times as long. {_basis_comment(requests)}.",
             ("VirtualService", _unused_name(config, "VirtualService", service, taken), service.namespace),
             {
-                "hosts": [service.host],
-                "http": [_timeout_route(service, port, timeout) for port in (ports if len(service.ports) > 1 else [0])],
+                "hosts": [host],
+                "http": [_timeout_route(host, port, timeout) for port in (ports if len(service.ports) > 1 else [0])],
             },
         )
 
 
-def _timeout_route(service: Service, port: int, timeout: int) -> dict[str, object]:
+def _timeout_route(host: str, port: int, timeout: int) -> dict[str, object]:
     """The route for one port. A service with one port (``port`` is 0) needs no number."""
     match = {"match": [{"port": port}]} if port else {}
-    destination = {"host": service.host, **({"port": {"number": port}} if port else {})}
+    destination = {"host": host, **({"port": {"number": port}} if port else {})}
     return {**match, "timeout": f"{timeout}s", "route": [{"destination": destination}]}
 
 
@@ -117,6 +123,7 @@ def propose_outlier_detection(
 ) -> Iterator[str]:
     """A DestinationRule for each service with failed requests, so that its callers avoid failing endpoints."""
     rules = config.mesh.destination_rules
+    portability = Portability.of(config)
     taken: set[tuple[str, str]] = set()
     rule_hosts = {resolve(rule.resource.host, rule.namespace) for rule in rules}
     for service, requests in _requests_by_service(config, calls, wanted):
@@ -126,10 +133,11 @@ def propose_outlier_detection(
         share = 100 * failed / sum(each.count for each in requests)
         detection = {"consecutive5xxErrors": 5, "baseEjectionTime": "30s", "maxEjectionPercent": MAX_EJECTION_PERCENT}
         yield _resource_yaml(
+            portability,
             f"{count_text(failed, 'request')} failed ({share:.2g} %). Callers eject an endpoint after 5 failures in a row."
             f" {_basis_comment(requests)}.",
             ("DestinationRule", _unused_name(config, "DestinationRule", service, taken), service.namespace),
-            {"host": service.host, "trafficPolicy": {"outlierDetection": detection}},
+            {"host": portability.host(service), "trafficPolicy": {"outlierDetection": detection}},
         )
 
 
@@ -164,7 +172,7 @@ def _basis_comment(calls: Sequence[RecordedCalls]) -> str:
     return f"Based on {count_text(count, 'call')} since {minute_text(min(each.first for each in calls))}"
 
 
-def _resource_yaml(comment: str, names: tuple[str, str, str], spec: object) -> str:
+def _resource_yaml(portability: Portability, comment: str, names: tuple[str, str, str], spec: object) -> str:
     kind, name, namespace = names
-    metadata = flow_yaml({"name": name, "namespace": namespace})
+    metadata = flow_yaml(portability.metadata(name, namespace))
     return f"# {comment}\napiVersion: networking.istio.io/v1\nkind: {kind}\nmetadata: {metadata}\nspec: {flow_yaml(spec)}\n"

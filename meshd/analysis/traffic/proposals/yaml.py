@@ -7,7 +7,9 @@ from typing import Final
 
 from meshd.analysis.traffic.names import call_label, count_text
 from meshd.analysis.traffic.proposals.authz import AllowedCalls, PolicyProposal, ProposedPolicy
+from meshd.analysis.traffic.proposals.portability import Portability
 from meshd.analysis.traffic.report import minute_text
+from meshd.config.validation.security import MAX_SERVICE_ACCOUNTS
 from meshd.config.yaml.flow import flow_yaml
 
 MAX_RARE_CALLS: Final = 10
@@ -18,14 +20,14 @@ Value = str | list["Value"] | dict[str, "Value"]
 
 def proposal_yaml(proposal: PolicyProposal) -> str:
     """One document for each policy."""
-    return "---\n".join("\n".join([*_policy_yaml(policy), ""]) for policy in proposal.policies)
+    return "---\n".join("\n".join([*_policy_yaml(each, proposal.portability), ""]) for each in proposal.policies)
 
 
-def _policy_yaml(policy: ProposedPolicy) -> Iterator[str]:
+def _policy_yaml(policy: ProposedPolicy, portability: Portability) -> Iterator[str]:
     yield from (f"# {line}" for line in _comment_lines(policy))
     yield "apiVersion: security.istio.io/v1"
     yield "kind: AuthorizationPolicy"
-    yield f"metadata: {flow_yaml({'name': policy.name, 'namespace': policy.namespace})}"
+    yield f"metadata: {flow_yaml(portability.metadata(policy.name, policy.namespace))}"
     if not policy.selector:
         yield "spec: {}"
         return
@@ -36,7 +38,7 @@ def _policy_yaml(policy: ProposedPolicy) -> Iterator[str]:
         return
     yield "  rules:"
     for rule in policy.rules:
-        yield f"  - from: {flow_yaml(list(_sources(rule)))}"
+        yield f"  - from: {flow_yaml(list(_sources(rule, policy.namespace, portability)))}"
         operations = _operations(rule)
         if operations:
             yield f"    to: {flow_yaml(operations)}"
@@ -52,6 +54,8 @@ def _comment_lines(policy: ProposedPolicy) -> Iterator[str]:
     yield f"Based on {count_text(policy.calls, 'call')} since {minute_text(policy.since)}."
     if any("" in rule.callers for rule in policy.rules):
         yield 'notPrincipals "*" allows clients that prove no identity, because some of the calls come from them.'
+    if any(not _operations(rule) for rule in policy.rules):
+        yield 'A rule without "to" is for TCP connections. It allows its callers everything, at any port.'
     if policy.rare:
         yield "Rare calls: remove them from the rules if they should not be allowed."
     for calls in policy.rare[:MAX_RARE_CALLS]:
@@ -60,8 +64,14 @@ def _comment_lines(policy: ProposedPolicy) -> Iterator[str]:
         yield f"- and {len(policy.rare) - MAX_RARE_CALLS} more"
 
 
-def _sources(rule: AllowedCalls) -> Iterator[Value]:
-    principals: list[Value] = [caller for caller in rule.callers if caller]
+def _sources(rule: AllowedCalls, namespace: str, portability: Portability) -> Iterator[Value]:
+    account_of = {caller: portability.account(caller, namespace) for caller in rule.callers if caller}
+    accounts: list[Value] = [account for account in account_of.values() if account]
+    for start in range(0, len(accounts), MAX_SERVICE_ACCOUNTS):
+        # Alone, a service account also matches the callers of a federated mesh.
+        some = accounts[start : start + MAX_SERVICE_ACCOUNTS]
+        yield {"source": {"serviceAccounts": some, "trustDomains": [portability.trust_domain]}}
+    principals: list[Value] = [caller for caller, account in account_of.items() if not account]
     if principals:
         yield {"source": {"principals": principals}}
     if "" in rule.callers:

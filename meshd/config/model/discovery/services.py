@@ -165,7 +165,10 @@ _PROTOCOLS_BY_NAME: Final = {
 }
 ANY_HTTP: Final = "meshd.dev/http"
 """The ``appProtocol`` of an HTTP port if the application does not declare the version."""
+HTTP_OR_TCP: Final = "meshd.dev/http-or-tcp"
+"""The ``appProtocol`` of a port with protocol detection whose HTTP requests get the caller's identity."""
 _BY_APP_PROTOCOL: Final = {
+    HTTP_OR_TCP: Protocol.AUTO,
     ANY_HTTP: Protocol.HTTP,
     "kubernetes.io/h2c": Protocol.HTTP2,
     "kubernetes.io/ws": Protocol.HTTP,
@@ -206,6 +209,8 @@ class Port:
     to detect the protocol, which these do not support."""
     any_version: bool = False
     """Whether it is HTTP without a declared version (``ANY_HTTP``)."""
+    sets_caller: bool = False
+    """Whether it is ``HTTP_OR_TCP``."""
 
     @property
     def http2(self) -> bool:
@@ -385,7 +390,8 @@ def _kubernetes_port(port: KubernetesPort) -> Port:
     protocol = protocol_of(port.port, port.name, port.appProtocol)
     target = port.targetPort or port.port
     server_first = _server_first_protocol(port.name, port.appProtocol)
-    return Port(port.port, port.name, protocol, target, server_first, any_version=port.appProtocol == ANY_HTTP)
+    any_version, sets_caller = port.appProtocol == ANY_HTTP, port.appProtocol == HTTP_OR_TCP
+    return Port(port.port, port.name, protocol, target, server_first, any_version, sets_caller)
 
 
 def _cluster_ips(spec: KubernetesService) -> tuple[str, ...]:

@@ -1,0 +1,65 @@
+"""What is proposed in `meshd up` decides the same calls in another namespace, where the services have real ports."""
+
+import attrs
+
+from meshd.analysis.explain.config import MeshConfiguration
+from meshd.analysis.traffic.proposals.registry import propose
+from meshd.app.up.resources import default_resources
+from meshd.config.documents.source import read_entries
+from meshd.config.yaml.document import DEFAULTS_FILE
+from meshd.config.yaml.loader import Loader
+from meshd.protocol.messages.calls import CallKind, RecordedCalls
+from tests.support.builders.resources import app_service, deployment, joined
+from tests.support.builders.traffic import GET, SERVICES, allowed, configuration, pod, recorded
+
+PORTS = {"web": 3000, "api": 8000, "db": 5432}
+WORKLOADS = joined(*(deployment(name, f"app: {name}", f"serviceAccountName: {name}") for name in PORTS))
+
+
+def mesh_of(texts):
+    entries = (entry for file, text in texts.items() for entry in read_entries(Loader(), text, file))
+    return MeshConfiguration.of(tuple(entry.document for entry in entries))
+
+
+def call(caller, service, namespace="default", port=80, domain="cluster.local"):
+    request = ("", "") if service == "db" else ("GET", "/orders")
+    identity = f"{domain}/ns/{namespace}/sa/{caller}"
+    return CallKind(f"{service}.{namespace}.svc.cluster.local", port, identity, *request, status=200)
+
+
+def laptop():
+    return mesh_of({DEFAULTS_FILE: default_resources(list(PORTS), 15080), "workloads.yaml": WORKLOADS})
+
+
+def test_policies_move_to_another_namespace():
+    text = propose("policies", laptop(), recorded(call("web", "api"), call("api", "db")), "").text
+    services = joined(*(app_service(name, f"{{name: app, port: {port}}}") for name, port in PORTS.items()))
+    server = mesh_of({"namespace=shop/services.yaml": joined(services, WORKLOADS), "namespace=shop/a.yaml": text})
+    calls = {(one, other): call(one, other, "shop", PORTS[other]) for one in PORTS for other in PORTS if one != other}
+    strangers = [
+        attrs.evolve(calls["api", "db"], caller=caller)
+        for caller in ("cluster.local/ns/staging/sa/api", "partner.example/ns/shop/sa/api")
+    ]
+    assert allowed(server, [*calls.values(), *strangers]) == {calls["web", "api"], calls["api", "db"]}
+
+
+def test_settings_name_no_namespace():
+    calls = [RecordedCalls(attrs.evolve(call("web", "api"), status=503), 2000, 1.0, 2.0, times=(5.0,), counts=(2000,))]
+    for kind in ("sidecars", "timeouts", "outlier-detection"):
+        text = propose(kind, laptop(), calls, "").text
+        assert "namespace:" not in text
+        assert ".default." not in text
+
+
+def test_a_source_has_no_more_accounts_than_are_valid():
+    calls = recorded(*(call(f"job{number}", "api") for number in range(17)))
+    assert propose("policies", laptop(), calls, "api").text.count("serviceAccounts") == 2
+
+
+def test_other_meshes_keep_the_namespace_and_the_port():
+    connection = attrs.evolve(GET, port=5432, method="", path="")
+    text = propose("policies", configuration(SERVICES), recorded(connection), "").text
+    assert "namespace: default" in text
+    assert "5432" in text
+    with_pods = configuration(SERVICES, pod("other", "10.0.0.1"))
+    assert "serviceAccounts" not in propose("policies", with_pods, recorded(GET), "").text
