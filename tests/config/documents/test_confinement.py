@@ -5,6 +5,8 @@ from pathlib import Path
 import pytest
 
 from meshd.analysis.repository.listing import list_files
+from meshd.app.control.settings import ControlSettings
+from meshd.app.control.stores import open_store
 from meshd.config.documents.directory import DirectoryStore
 from meshd.config.documents.offline import load
 from meshd.config.documents.source import read_entries
@@ -14,6 +16,7 @@ from meshd.config.kinds.registry import FOREIGN_KINDS
 from meshd.config.yaml.loader import Loader
 from meshd.config.yaml.namespaces import directory_namespace, placement_problem
 from meshd.control.api.requests import Refusal
+from meshd.errors import StartError
 from meshd.protocol.messages.operator import ChangeRequest, ObjectsRequest, RollbackRequest, SentText
 from meshd.testing import Mesh
 from meshd.testing.cases.reader import read_suites
@@ -252,3 +255,9 @@ async def test_changes_history_and_restarts_keep_the_namespace(mesh: Mesh, open_
     await shop.ask("rollback", RollbackRequest(version))
     assert await policies() == ["staging/api"]
     assert file.read_text() == POLICY
+
+
+def test_a_store_cannot_be_in_a_namespace_directory(tmp_path):
+    settings = ControlSettings(store=tmp_path / "namespace=shop/mesh", state=tmp_path)
+    with pytest.raises(StartError, match="name the directory that contains namespace=shop"):
+        open_store(None, settings, tmp_path, None, None)
