@@ -202,6 +202,7 @@ def test_up_finds_a_port_with_lsof_and_stops_its_processes(mac):
     up = mac.start("up", "--port", "127.0.0.1:0")
     port = up.wait_for(r"web.localhost:(\d+)")[1]
     assert fetch(f"http://127.0.0.1:{port}/").status == 200
+    assert "web is restarted" in mac.run("restart", "web")
     processes = ProcessTree([up.process.pid])
     assert (up.stop(), processes.pids()) == (0, set())
     assert "warning" not in up.text

@@ -15,7 +15,8 @@ from pathlib import Path
 
 import trio
 
-from meshd.errors import ConfigError, ConnectionLost, StartError
+from meshd.disk.socket_paths import short_path
+from meshd.errors import ConfigError, ConnectionLost, StartError, describe_os_error
 from meshd.net.handover import Channel
 from meshd.net.unix import listen_unix
 
@@ -30,8 +31,9 @@ def _socket_path(mesh: Path, pid: int) -> Path:
 async def serve_restarts(mesh: Path, replace: Replace) -> None:
     """Respond to ``stopped_application`` until cancelled. ``mesh`` is its runtime directory."""
     try:
-        listener = trio.socket.from_stdlib_socket(listen_unix(_socket_path(mesh, os.getpid()), mode=0o600))
-    except ConfigError:
+        with short_path(_socket_path(mesh, os.getpid())) as path:
+            listener = trio.socket.from_stdlib_socket(listen_unix(path, mode=0o600))
+    except (ConfigError, OSError):
         # The launcher reports that its own socket fails for the same reason.
         return
     with listener:
@@ -62,9 +64,12 @@ async def stopped_application(mesh: Path, pid: int, command: Sequence[str]) -> A
     """
     sock = socket.socket(socket.AF_UNIX)
     sock.settimeout(0)
-    if error := sock.connect_ex(str(_socket_path(mesh, pid))):
+    try:
+        with short_path(_socket_path(mesh, pid)) as path:
+            sock.connect(str(path))
+    except OSError as error:
         sock.close()
-        raise ConnectionLost(os.strerror(error))
+        raise ConnectionLost(describe_os_error(error)) from error
     with closing(Channel(sock)) as channel:
         await channel.send(json.dumps(command).encode())
         if (message := await channel.receive()) is None:

@@ -22,6 +22,7 @@ from meshd.app.up.output import Backlog
 from meshd.app.up.processes import Member
 from meshd.app.up.supervisor import Supervisor
 from meshd.children import describe_exit
+from meshd.disk.socket_paths import short_path
 from meshd.errors import ConfigError, StartError
 from meshd.net.owners import Contained, Owner, run_owned
 from meshd.net.unix import listen_unix
@@ -82,8 +83,9 @@ class Server:
     async def run(self) -> None:
         """Without its socket, the mesh still runs."""
         try:
-            sock = listen_unix(self.supervisor.layout.runtime / SOCKET, mode=0o600)
-        except ConfigError as error:
+            with short_path(self.supervisor.layout.runtime / SOCKET) as path:
+                sock = listen_unix(path, mode=0o600)
+        except (ConfigError, OSError) as error:
             self.supervisor.session.report(f"warning: restart, logs and attach do not work: {error}; change TMPDIR")
             return
         with trio.socket.from_stdlib_socket(sock) as listener:

@@ -14,6 +14,7 @@ import attrs
 
 from meshd.app.up.messages import SOCKET, Input, Reply, Request, encode
 from meshd.app.up.project import find_project
+from meshd.disk.socket_paths import short_path
 from meshd.errors import UNREACHABLE, StartError, describe_os_error
 from meshd.units import MIB
 
@@ -55,7 +56,8 @@ def send_request(request: Request) -> Iterator[Connection]:
         raise StartError(f"{problem}: start it, or change to the directory of its Procfile", exit_code=UNREACHABLE)
     with socket.socket(socket.AF_UNIX) as sock:
         try:
-            sock.connect(str(Path(os.path.realpath(place.runtime), SOCKET)))
+            with short_path(Path(os.path.realpath(place.runtime), SOCKET)) as path:
+                sock.connect(str(path))
         except (FileNotFoundError, ConnectionRefusedError) as error:
             problem = place.problem("run this command in the checkout in which it runs")
             raise StartError(problem, exit_code=UNREACHABLE) from error
