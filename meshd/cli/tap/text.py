@@ -170,9 +170,7 @@ def _details(proxy: str, record: Record) -> Iterator[tuple[str, str]]:
     """The facts of a hop in their order in time; "" where there is nothing."""
     caller = record["principal"] or record["caller"]
     yield "from", f"{record['client']}{f' ({caller})' if caller else ''}{', mutual TLS' if record['mtls'] else ''}"
-    changed = record["sent_path"] != record["path"]
-    yield "request", request_summary(proxy, record) + (f", forwarded as {record['sent_path']}" if changed else "")
-    yield "host", record["authority"] if _called_host(proxy, record) != record["authority"] else ""
+    yield from _request_facts(proxy, record)
     yield "policy", record["allowed_by"]
     yield "filter", f"{record['answered_by']} responded instead of the service" if record["answered_by"] else ""
     rule = f" rule {record['rule']}" if record["rule"] >= 0 else ""
@@ -195,6 +193,12 @@ def _details(proxy: str, record: Record) -> Iterator[tuple[str, str]]:
     yield "response", f"{_outcome(record)}{grpc}{f' ({flags})' if flags else ''}"
     yield "reason", record["reason"]
     yield "version", f"configuration {record['version'][:12]}" if record["version"] else ""
+
+
+def _request_facts(proxy: str, record: Record) -> Iterator[tuple[str, str]]:
+    changed = record["sent_path"] != record["path"]
+    yield "request", request_summary(proxy, record) + (f", forwarded as {record['sent_path']}" if changed else "")
+    yield "host", record["authority"] if _called_host(proxy, record) != record["authority"] else ""
 
 
 def _attempt_text(attempt: Record) -> str:
