@@ -211,6 +211,7 @@ NOT_TIMED: Mapping[str, str] = {
     "up": "grows with the processes of a Procfile, which are not services of a generated mesh",
     **dict.fromkeys(("restart", "logs", "attach"), "needs the processes of a Procfile, and reads no configuration"),
     "join": "installs systemd units",
+    "intercept": "starts a sidecar that gets only one namespace",
     "agent": "needs Docker or attested workloads: see benchmarks.idle_agent",
     "/debug/accept-loss": "`accept-loss` sends the same request",
     "/debug/guard": "`apply --guard` sends the same request",

@@ -43,6 +43,7 @@ GROUPS: Final[Mapping[str, Mapping[str, Entry]]] = {
         "join": Entry("join.command:join", "Add this machine to a mesh"),
         "sidecar": Entry("sidecar:sidecar", "Run a sidecar proxy for one service"),
         "run": Entry("run:run_application", "Run an application together with its sidecar"),
+        "intercept": Entry("intercept:intercept", "Run a local process in the place of a service"),
         "gateway": Entry("gateway:gateway", "Run an ingress or egress gateway"),
         "agent": Entry("agent:agent", "Run the node agent (SPIFFE Workload API, Docker)"),
         "reload": Entry("reload:reload", "Reload a process's files, and show their errors"),
@@ -120,7 +121,9 @@ CONTEXT_SETTINGS: Final[Mapping[str, dict[str, Any]]] = {
 }
 ALIASES: Final[Mapping[str, str]] = {"status": "proxy-status", "ps": "proxy-status", "pc": "proxy-config"}
 """Short names. Those with two letters are from istioctl."""
-SERVER_COMMANDS: Final = frozenset({"demo", "up", "control", "sidecar", "run", "gateway", "agent", "capture"})
+SERVER_COMMANDS: Final = frozenset(
+    {"demo", "up", "control", "sidecar", "run", "intercept", "gateway", "agent", "capture"}
+)
 """These commands can run for months. A user waits for all others, so their time matters more than their memory."""
 COMPILED_COMMANDS: Final = SERVER_COMMANDS | {"test", "propose", "diff"}
 """These commands serve or evaluate many requests, so they use the compiled modules."""

@@ -55,6 +55,7 @@ FINDS_A_MESH = {
     "bug-report": ("--dry-run",),
     "sidecar": ("--service", "shop", *FREE_PORTS, *QUIET),
     "run": ("--service", "shop", *FREE_PORTS, *QUIET, "--", "true"),
+    "intercept": ("shop", "--", "true"),
     "gateway": QUIET,
     "agent": (),
 }

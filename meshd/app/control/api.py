@@ -71,6 +71,7 @@ def create_context(
         publisher=publisher,
         nodes=registry.nodes,
         inventory=registry.inventory,
+        separate_peers=registry.peers if settings.state_secret is None else None,
     )
     startup.add_jobs(intercepts.run)
     answers = startup.metrics.counter("meshd_control_requests_total", "Number of API requests.", ("endpoint", "status"))

@@ -28,6 +28,7 @@ from meshd.protocol.messages.docker import (
     ContainerService,
     permissive_label,
 )
+from meshd.protocol.messages.intercepts import ALLOW_LABEL
 from meshd.protocol.messages.long_polls import LONG_POLLS, long_poll_paths
 from meshd.protocol.messages.proxy import MAX_CONTAINER_PORTS, MAX_LABELS, MAX_SITES, Registration
 from meshd.text import mask_unprintable
@@ -47,7 +48,7 @@ EXCLUDED_OUTBOUND: Final = "traffic.sidecar.istio.io/excludeOutboundPorts"
 INTERCEPTION_MODE: Final = "sidecar.istio.io/interceptionMode"
 PORT_LABELS: Final = frozenset({PORTS, PERMISSIVE_PORTS, EXCLUDED_INBOUND, EXCLUDED_OUTBOUND})
 _SERVICE_LABELS: Final = frozenset({HOST, PASSWORD, REDIRECT_WWW_LABEL, ROLLOUT, SERVICE, NAMESPACE, SERVICE_ACCOUNT})
-KNOWN_LABELS: Final = PORT_LABELS | _SERVICE_LABELS | {INTERCEPTION_MODE, INJECT, STICKY, LONG_POLLS}
+KNOWN_LABELS: Final = PORT_LABELS | _SERVICE_LABELS | {INTERCEPTION_MODE, INJECT, STICKY, LONG_POLLS, ALLOW_LABEL}
 """The labels that users set. ``meshd check`` reports similar ones."""
 ROLE: Final = "meshd.dev/role"
 """On the containers of meshd: ``agent``, ``control``, ``cleaner``, ``sidecar`` or ``gateway``."""

@@ -37,6 +37,7 @@ from meshd.protocol.messages.docker import (
     ContainerProblem,
     permissive_ports,
 )
+from meshd.protocol.messages.intercepts import ALLOW_LABEL
 from meshd.protocol.messages.long_polls import LONG_POLLS, long_polls_problem
 from meshd.text import first_names, similar_names
 
@@ -275,6 +276,8 @@ def _value_hint(label: str, value: str) -> str:
     if label == LONG_POLLS:
         return long_polls_problem(value)
     if label == STICKY and value.lower() not in {*_SWITCH_VALUES, "0", "1"}:
+        return 'write "true" or "false"'
+    if label == ALLOW_LABEL and value.lower() not in {"true", "false"}:
         return 'write "true" or "false"'
     if label == REDIRECT_WWW_LABEL and value.lower() not in {*_SWITCH_VALUES, "0", "1", ""}:
         return 'write "true" or "false"'

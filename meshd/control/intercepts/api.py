@@ -35,6 +35,7 @@ from meshd.control.instances.inventory import Inventory
 from meshd.control.instances.sidecars import NO_GATEWAY_HINT
 from meshd.control.intercepts.permission import diversion_problem, find_namespace, permitted_accounts
 from meshd.control.intercepts.sites import site_urls
+from meshd.control.peers.table import Peers
 from meshd.control.publisher import Publisher
 from meshd.control.registry.proxies import Nodes
 from meshd.control.registry.status import Node, NodeKey
@@ -57,6 +58,8 @@ class Intercepts:
     publisher: Publisher[object, ProxyAttributes]
     nodes: Nodes
     inventory: Inventory
+    separate_peers: Peers | None
+    """The other control planes, unless they exchange their registrations."""
     _started: dict[NodeKey, InterceptLease] = attrs.field(factory=dict, init=False)
     """Those whose start is in the audit log, and whose end is not."""
 
@@ -83,9 +86,13 @@ class Intercepts:
         if not any(node.workload.takes_tunnels for node in gateways):
             raise Refusal(400, "no_gateway", f"no gateway takes tunnels: {NO_GATEWAY_HINT}")
         listen_ports = dict(pair for node in gateways for pair in node.scope.listen_ports)
-        services = tuple(_http_ports(mesh, wanted.namespace))
         plan = InterceptPlan(
-            operator.name, accounts[0], services, site_urls(mesh, host, listen_ports), problems[:MAX_DETAILS]
+            operator.name,
+            accounts[0],
+            services=tuple(_main_ports(mesh, wanted.namespace)),
+            sites=site_urls(mesh, host, listen_ports),
+            warnings=problems[:MAX_DETAILS],
+            control_planes=tuple(each.address for each in self.separate_peers.running) if self.separate_peers else (),
         )
         return uncached_response(write(plan))
 
@@ -225,9 +232,8 @@ def _check_port(service: Service, number: int) -> None:
         raise Refusal(400, "no_port", f"{name} has no HTTP port {number}: use {' or '.join(map(str, numbers))}")
 
 
-def _http_ports(mesh: Mesh, namespace: str) -> Iterator[tuple[str, int]]:
+def _main_ports(mesh: Mesh, namespace: str) -> Iterator[tuple[str, int]]:
     for service in mesh.services:
-        ports = [port for port in service.ports if port.protocol.may_be_http]
-        if ports and service.host == service_host(service.name, namespace) and service.namespace == namespace:
-            main = min(ports, key=lambda port: (port.number != HTTP_PORT, not port.protocol.http))
+        if service.ports and service.host == service_host(service.name, namespace) and service.namespace == namespace:
+            main = min(service.ports, key=lambda port: (port.number != HTTP_PORT, not port.protocol.http))
             yield service.name, main.number

@@ -88,7 +88,9 @@ class InterceptPlan:
     operator: str
     service_account: str
     services: tuple[tuple[str, int], ...] = ()
-    """The services of the namespace, each with its main port for HTTP."""
+    """The services of the namespace, each with its main port, which is one for HTTP if it has any."""
     sites: tuple[str, ...] = ()
     """The URLs at which gateways publish services of the namespace."""
     warnings: tuple[str, ...] = ()
+    control_planes: tuple[str, ...] = ()
+    """The addresses of the other control planes at which the sidecar must also register."""

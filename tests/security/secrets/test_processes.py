@@ -60,7 +60,7 @@ OTHER_COMMANDS = {
     "token revoke, operator list, operator remove, logout, ca show, ca rotate, cert show, cert verify, cert explain, "
     "cert ban, cert unban, cert banned, cert local-ca, cert retry",
     "their result is a secret or a configuration": "edit, password, token create, operator add, login, join, "
-    "create-remote-secret, cert fetch, compose, inject, init",
+    "create-remote-secret, cert fetch, compose, inject, init, intercept",
     "they read nothing of a mesh": "test, eval, schema, completion, version, capture install, capture node, "
     "capture wait, capture remove",
 }

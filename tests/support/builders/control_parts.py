@@ -116,7 +116,9 @@ def make_api_context(state, wall_clock, **given) -> ApiContext:
     inventory = inventory_of(parts["nodes"], parts["graph"], wall_clock)
     activity = activity_of(parts["nodes"], parts["graph"], inventory, wall_clock)
     intercepts = Intercepts(
-        inventory=inventory, **{name: parts[name] for name in ("access", "audit", "publisher", "nodes")}
+        inventory=inventory,
+        separate_peers=None,
+        **{name: parts[name] for name in ("access", "audit", "publisher", "nodes")},
     )
     own = {"inventory": inventory, "activity": activity, "intercepts": intercepts}
     return ApiContext(wall_clock=wall_clock, **own | parts)

@@ -1,0 +1,218 @@
+"""``meshd intercept``: a ``meshd run`` whose sidecar has a tunnel, and registers an intercept in the place of an instance.
+
+The terminal belongs to the user's process. So the sidecar logs only warnings, and leaves Ctrl-C to the process, which may
+be a debugger.
+"""
+
+from __future__ import annotations
+
+import os
+import secrets
+import signal
+import sys
+import tempfile
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
+from pathlib import Path
+from types import FrameType
+from typing import Final
+
+import attrs
+import trio
+
+from meshd import __version__
+from meshd.agent.client import bearer_headers
+from meshd.app.process import runtime
+from meshd.app.process.runtime import ProcessDependencies
+from meshd.app.process.sockets import select_search
+from meshd.app.proxy.command import no_proxy_variables
+from meshd.app.proxy.inbound import LOOPBACK
+from meshd.app.proxy.parts import ProxyParts
+from meshd.app.proxy.run import ApplicationRunner, stdout_for_application
+from meshd.app.proxy.sidecar import SidecarRole
+from meshd.app.proxy.sources.abc import SnapshotSource
+from meshd.app.proxy.sources.control import NodeIdentity, create_control_source
+from meshd.app.proxy.start import ProxyProgram
+from meshd.app.proxy.status import ProxyStatus
+from meshd.app.settings import (
+    AUTO_UPSTREAM,
+    Application,
+    ControlAccess,
+    ListenAddress,
+    Logging,
+    ServiceBind,
+    SidecarSettings,
+    Workload,
+)
+from meshd.app.up.plan import mesh_variable
+from meshd.errors import UNREACHABLE, StartError
+from meshd.net.address import Address
+from meshd.protocol.messages.intercepts import (
+    CLEAR_VALUE,
+    MARK_NAME,
+    InterceptName,
+    InterceptPlan,
+    InterceptRequest,
+    mark_digest,
+)
+from meshd.protocol.messages.proxy import Registration
+from meshd.units import SECONDS
+
+START_TIMEOUT: Final = 20 * SECONDS
+"""For the certificate, the configuration and the tunnel together."""
+DRAIN_TIMEOUT: Final = 2 * SECONDS
+_FREE_PORT: Final = ListenAddress(Address(LOOPBACK, 0), explicit=True)
+_OFF: Final = ListenAddress(None, explicit=True)
+
+
+@attrs.frozen
+class InterceptSettings:
+    """What the user wants, and what the control plane has answered. ``control`` has the operator's credential."""
+
+    request: InterceptRequest
+    plan: InterceptPlan
+    control: ControlAccess
+    upstream: Address | None = None
+    """None lets the sidecar find the port."""
+    binds: tuple[ServiceBind, ...] = ()
+    mark: str = attrs.field(factory=lambda: secrets.token_hex(16), repr=False)
+
+    @property
+    def urls(self) -> dict[str, ServiceBind]:
+        """The variables for the services of the namespace."""
+        own = {(bind.host, bind.port): bind for bind in self.binds}
+        return {
+            mesh_variable(name, "URL"): own.get((name, port)) or ServiceBind(name, port, Address(LOOPBACK, 0))
+            for name, port in self.plan.services
+        }
+
+
+class InterceptRole(SidecarRole):
+    """The sidecar on the developer's machine."""
+
+    def __init__(
+        self, intercept: InterceptSettings, settings: SidecarSettings, deps: ProcessDependencies, status: ProxyStatus
+    ) -> None:
+        super().__init__(settings, deps, status, starts_application=True)
+        request, operator = intercept.request, intercept.plan.operator
+        digest = mark_digest(operator, intercept.mark.encode())
+        self.node = str(InterceptName(request.service, operator, digest))
+        assert self.ports.inbound is not None
+        assert settings.upstream is not None
+        self._registration = Registration(
+            tunnel=True,
+            service_port=request.port,
+            inbound_port=self.ports.inbound.port,
+            app_port=settings.upstream.port,
+            app_host=settings.upstream.host,
+            release=__version__,
+        )
+
+    def create_source(self, parts: ProxyParts) -> SnapshotSource:
+        settings, workload = self.settings, self.settings.workload
+        assert self.tunnels is not None
+        self.tunnels.join(settings.control, self.node)
+        identity = NodeIdentity(workload.namespace, workload.service_account, self.node, self.state, self._registration)
+        source = create_control_source(settings.control, identity, settings, parts, inbound=self.ports.inbound)
+        source.agent.credential_headers = bearer_headers(settings.control.token)
+        return source
+
+
+def create_sidecar(intercept: InterceptSettings, state: Path) -> ProxyProgram[SidecarRole]:
+    """A sidecar that is not running yet. It listens only on loopback, at free ports."""
+    settings = SidecarSettings(
+        control=intercept.control,
+        workload=Workload(intercept.request.namespace, intercept.plan.service_account),
+        tunnel=True,
+        upstream=intercept.upstream or AUTO_UPSTREAM,
+        finds_upstream=intercept.upstream is None,
+        binds=tuple(dict.fromkeys((*intercept.binds, *intercept.urls.values()))),
+        inbound=_FREE_PORT,
+        outbound=_FREE_PORT,
+        admin=_OFF,
+        health=_OFF,
+        stats=_OFF,
+        state=state,
+        drain_timeout=DRAIN_TIMEOUT,
+        logging=Logging(level="warning", access_log="off"),
+    )
+    return ProxyProgram(settings, partial(InterceptRole, intercept, settings))
+
+
+def instructions(intercept: InterceptSettings) -> Iterator[str]:
+    """The lines that tell the user how to mark requests."""
+    request, plan = intercept.request, intercept.plan
+    yield f"Marked requests to {request.service}.{request.namespace} now come to this machine. Keep the mark secret."
+    yield f"  header:  baggage: {MARK_NAME}={intercept.mark}"
+    control = intercept.control.addresses[0]
+    own_host = str(control).rpartition(":")[0]
+    sites = [site.replace("*", own_host, 1) for site in plan.sites]
+    for site in sites:
+        yield f"  link:    {site}?{MARK_NAME}={intercept.mark}"
+    if sites:
+        yield f"  unmark:  {sites[0]}?{MARK_NAME}={CLEAR_VALUE}"
+    for warning in plan.warnings:
+        yield f"warning: marked requests stay at an instance, because {warning}"
+
+
+@attrs.define(eq=False)
+class _InterceptProgram:
+    """The ``Program`` of the command."""
+
+    runner: ApplicationRunner
+    intercept: InterceptSettings
+
+    async def run(self, deps: ProcessDependencies) -> None:
+        with trio.move_on_after(START_TIMEOUT) as start_scope:
+
+            def on_ready() -> None:
+                start_scope.deadline = float("inf")
+                print(*instructions(self.intercept), sep="\n", file=sys.stderr, flush=True)  # noqa: T201 - no log may have the mark
+                for number in (signal.SIGINT, signal.SIGQUIT):
+                    if callable(handler := signal.getsignal(number)):
+                        signal.signal(number, partial(_unless_typed, handler))
+                deps.on_ready()
+
+            await self.runner.run(attrs.evolve(deps, on_ready=on_ready))
+            return
+        reason = self.runner.sidecar.proxy.readiness.unready_reason()
+        raise StartError(f"the intercept has not started within {START_TIMEOUT:g} s: {reason}", exit_code=UNREACHABLE)
+
+    async def drain(self) -> None:
+        await self.runner.drain()
+
+    def reload(self) -> None:
+        self.runner.reload()
+
+
+def _unless_typed(handler: Callable[[int, FrameType | None], object], number: int, frame: FrameType | None) -> None:
+    """In the foreground of a terminal, the user's process has got the same signal, and decides whether to end."""
+    try:
+        with Path(os.ctermid()).open("rb", buffering=0) as terminal:
+            if os.tcgetpgrp(terminal.fileno()) == os.getpgrp():
+                return
+    except OSError:
+        pass
+    handler(number, frame)
+
+
+def _variables(urls: Mapping[str, str]) -> dict[str, str]:
+    ports = {f"{name.removesuffix('URL')}PORT": url.rpartition(":")[2] for name, url in urls.items()}
+    # With the user's own proxy, too, the URLs must not go there.
+    return {**urls, **ports, **no_proxy_variables(os.environ)}
+
+
+def run(intercept: InterceptSettings, command: Sequence[str]) -> int:
+    """Run the command and its sidecar, and return the command's exit code.
+
+    Raises:
+        StartError: the intercept cannot start.
+    """
+    if intercept.upstream is None:
+        select_search()
+    application = Application(tuple(command), _variables, intercept.urls, stops_with_interrupt=True)
+    with tempfile.TemporaryDirectory(prefix="meshd-intercept-") as state, stdout_for_application() as stdout:
+        sidecar = create_sidecar(intercept, Path(state))
+        runner = ApplicationRunner(sidecar, sidecar, application, os.environ, propagation_time=0.0, stdout=stdout)
+        runtime.run(_InterceptProgram(runner, intercept), sidecar.settings.logging)
+    return runner.code
