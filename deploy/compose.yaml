@@ -17,7 +17,9 @@
 #     MESHD_NOTIFY                     the URL of a Slack or Mattermost webhook for incidents and failed Rollouts
 #     MESHD_HTTP_PORT, MESHD_HTTPS_PORT  the ports of the gateway, if 80 and 443 are not free
 #     MESHD_ADDRESS                    the IP address at which other machines of the mesh reach this one
+#     MESHD_TUNNEL_ADDRESS             the IP address at which machines behind NAT reach this one
 #     MESHD_CONTROL, MESHD_CA_HASH, MESHD_TOKEN  join the mesh of another machine
+#     MESHD_TUNNEL                     true: this machine is behind NAT, and joins through a tunnel
 #     MESHD_HTTPS_PROXY, MESHD_NO_PROXY  the forward proxy for meshd's own calls, and its exceptions
 #     MESHD_ADAPTERS                   the directory with your Python filters, such as ./adapters
 #     MESHD_IMAGE                      another image of meshd
@@ -53,11 +55,15 @@ services:
       MESHD_CONTROL_NOTIFY: ${MESHD_NOTIFY:-}
       HTTPS_PROXY: ${MESHD_HTTPS_PROXY:-}
       NO_PROXY: ${MESHD_NO_PROXY:-}
+      # Printed commands need it, because the container does not know the addresses of the machine.
+      MESHD_PUBLISHED_ADDRESS: ${MESHD_TUNNEL_ADDRESS:-${MESHD_ADDRESS:-127.0.0.1}}
       # The proxies run in other containers.
       MESHD_TAP_MESH: "true"
       MESHD_WHY_MESH: "true"
     labels: {meshd.dev/role: control, com.centurylinklabs.watchtower.enable: "false"}
-    ports: ["${MESHD_ADDRESS:-127.0.0.1}:${MESHD_ADDRESS:+15012}:15012"]
+    ports:
+    - "${MESHD_ADDRESS:-127.0.0.1}:${MESHD_ADDRESS:+15012}:15012"
+    - "${MESHD_TUNNEL_ADDRESS:-127.0.0.1}:${MESHD_TUNNEL_ADDRESS:+15012}:15012"
     volumes: ["./mesh:/mesh:ro", "mesh-state:/var/lib/meshd"]
     init: true
     read_only: true
@@ -92,6 +98,8 @@ services:
       MESHD_AGENT_CA_HASH: ${MESHD_CA_HASH:-}
       MESHD_AGENT_TOKEN: ${MESHD_TOKEN:-}
       MESHD_AGENT_ADVERTISE: ${MESHD_ADDRESS:-}
+      MESHD_AGENT_TUNNEL: ${MESHD_TUNNEL:-}
+      MESHD_AGENT_TUNNEL_ADDRESS: ${MESHD_TUNNEL_ADDRESS:-}
       MESHD_AGENT_HTTP_PORT: ${MESHD_HTTP_PORT:-80}
       MESHD_AGENT_HTTPS_PORT: ${MESHD_HTTPS_PORT:-443}
       MESHD_AGENT_ADAPTERS: ${MESHD_ADAPTERS:+/adapters}

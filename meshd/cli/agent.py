@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 from typing import Annotated, NamedTuple
 
@@ -13,7 +14,7 @@ from meshd.capture.docker.settings import DockerSettings
 from meshd.cli.options import parsers, shared
 from meshd.cli.options.project import enter_project
 from meshd.cli.options.shared import expand_flag_groups
-from meshd.net.address import is_ip_literal
+from meshd.net.address import is_ip_literal, is_wildcard_host
 from meshd.net.linux import require_linux
 
 DOCKER = DockerSettings()
@@ -139,6 +140,22 @@ class DockerFlags(NamedTuple):
             show_default="only this machine",
         ),
     ] = ""
+    tunnel: Annotated[
+        bool,
+        typer.Option(
+            "--tunnel",
+            help="Connect all containers through tunnels, so that this machine needs only outgoing connections.",
+        ),
+    ] = False
+    tunnel_address: Annotated[
+        str,
+        typer.Option(
+            "--tunnel-address",
+            metavar="IP",
+            help="The host address at which the gateway takes the tunnels of other machines, at port 15009.",
+            show_default="no tunnels",
+        ),
+    ] = ""
     http_port: Annotated[
         int, typer.Option("--http-port", metavar="N", min=1, max=65535, help="The gateway's HTTP port.")
     ] = DOCKER.http_port
@@ -169,12 +186,19 @@ class DockerFlags(NamedTuple):
             return None
         if not access.url:
             raise typer.BadParameter("this needs --control URL", param_hint="--docker")
-        if self.advertise and not is_ip_literal(self.advertise):
-            raise typer.BadParameter("expected an IP address, such as 10.0.0.5", param_hint="--advertise")
+        for flag, address in (("--advertise", self.advertise), ("--tunnel-address", self.tunnel_address)):
+            if address and not is_ip_literal(address):
+                raise typer.BadParameter("expected an IP address, such as 10.0.0.5", param_hint=flag)
+            if address and self.tunnel:
+                raise typer.BadParameter("a machine with --tunnel accepts no connections: remove one", param_hint=flag)
+        if self.tunnel_address and is_wildcard_host(self.tunnel_address):
+            raise typer.BadParameter("expected one address of this machine", param_hint="--tunnel-address")
         return DockerSettings(
             socket=self.docker_socket,
             image=self.proxy_image,
             advertise=self.advertise,
+            tunnel_machine=os.uname().nodename if self.tunnel else "",
+            tunnel_address=self.tunnel_address,
             http_port=self.http_port,
             https_port=self.https_port,
             local_control=None if access.ca_hash or access.trust_bundle else self.control_state,

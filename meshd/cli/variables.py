@@ -16,7 +16,7 @@ OTHER_NAMES: Final = frozenset(
         "MESHD_ADMIN_CREDENTIAL",
         switch.VARIABLE,
         # Images, scripts and the agent for Docker set these.
-        *("MESHD_VERSION", "MESHD_CREDENTIAL", "MESHD_PROXY_PLAN", "MESHD_CONTAINER"),
+        *("MESHD_VERSION", "MESHD_CREDENTIAL", "MESHD_PROXY_PLAN", "MESHD_CONTAINER", "MESHD_PUBLISHED_ADDRESS"),
         # The tests and the build read these, and start meshd.
         *("MESHD_KEEP_NODE", "MESHD_SEEDS"),
         *("MESHD_CORPUS", "MESHD_RELEASE", "MESHD_CONSUL", "MESHD_NOMAD", "MESHD_VAULT", "MESHD_KUBE_APISERVER"),

@@ -22,13 +22,14 @@ from meshd.app.process.runtime import ProcessDependencies
 from meshd.app.process.systemd import Service
 from meshd.app.settings import AgentSettings
 from meshd.app.state import state_home
+from meshd.caches import put_newest
 from meshd.capture.docker.containers import DEFAULT_STOP_TIMEOUT, Container
 from meshd.capture.docker.engine import REQUEST_TIMEOUT, DockerEngine, refusal_of
 from meshd.capture.docker.kernel import Kernel
 from meshd.capture.docker.logs import ProxyLogs
 from meshd.capture.docker.messages import ProxyPlan
 from meshd.capture.docker.names import NameHistory
-from meshd.capture.docker.proxies import ProxyContext
+from meshd.capture.docker.proxies import MachinePort, ProxyContext
 from meshd.capture.docker.settings import DockerSettings
 from meshd.capture.docker.watcher import EngineWatcher
 from meshd.disk import files
@@ -36,21 +37,25 @@ from meshd.errors import ConnectionLost, MeshdError, StartError
 from meshd.net.abc import Connection
 from meshd.net.network import SocketNetwork
 from meshd.net.owners import run_job
+from meshd.protocol.messages.builds import to_label_value
 from meshd.protocol.messages.docker import (
     MAX_REPORTED_PROBLEMS,
+    MAX_STATUSES,
     REPORT_INTERVAL,
     REPORT_PATH,
+    TUNNEL_MACHINE,
     EngineReport,
     ProxyTokenRequest,
     fit_report,
 )
 from meshd.protocol.messages.node import JoinToken
-from meshd.protocol.messages.proxy import MAX_MESSAGE_SIZE, read, write
+from meshd.protocol.messages.proxy import MAX_LABELS, MAX_MESSAGE_SIZE, read, write
 from meshd.units import SECONDS
 
 logger = logging.getLogger(__name__)
 
 MOUNTS: Final = Path("/proc/self/mountinfo")
+MOVED_FILE: Final = "docker-ports.json"
 JOIN_TIMEOUT: Final = 30 * SECONDS
 CONNECT_TIMEOUT: Final = 5 * SECONDS
 STOP_TIMEOUT: Final = 8 * SECONDS
@@ -65,6 +70,11 @@ _CONTAINER_ID: Final = re.compile(r"containers/([0-9a-f]{64})/(?:userdata/)?host
 """The path with ``userdata`` is that of Podman."""
 
 
+@attrs.frozen
+class _MovedSidecars:
+    ports: tuple[tuple[str, MachinePort], ...] = ()
+
+
 @attrs.define(eq=False)
 class DockerAgent:
     """The node agent with ``--docker``, as a ``Program``."""
@@ -77,6 +87,7 @@ class DockerAgent:
     _cleaner: CleanerContainer | None = attrs.field(default=None, init=False)
     _stop_timeout: float = attrs.field(default=0.0, init=False)
     """That of the agent's container."""
+    _moved: dict[str, MachinePort] = attrs.field(factory=dict, init=False)
     _watching: trio.CancelScope = attrs.field(factory=trio.CancelScope, init=False)
     _stopped: trio.Event = attrs.field(factory=trio.Event, init=False)
 
@@ -106,6 +117,8 @@ class DockerAgent:
                 image_name="" if container is None or self.docker.image else container.image_name,
                 adapters=self.docker.adapters_source({} if container is None else container.mounts),
                 keep_log=logs.follow,
+                moved=self._load_moved(),
+                note_moved=self._note_moved,
             )
             if container is not None and project:
                 socket = str(self.docker.socket)
@@ -147,6 +160,18 @@ class DockerAgent:
     def _save_history(self, history: NameHistory) -> None:
         files.ensure_directory(self._history_file.parent)
         files.write(self._history_file, write(history))
+
+    def _load_moved(self) -> dict[str, MachinePort]:
+        # Without this file, a sidecar gets its address once more.
+        with suppress(MeshdError, OSError):
+            data = files.read(self._state / MOVED_FILE) or b"{}"
+            self._moved = dict(read(_MovedSidecars, data, limit=files.MAX_FILE_SIZE, lenient=True).ports)
+        return self._moved
+
+    def _note_moved(self, sidecar: str, port: MachinePort) -> None:
+        put_newest(self._moved, sidecar, port, MAX_STATUSES)
+        with suppress(MeshdError, OSError):
+            files.write(self._state / MOVED_FILE, write(_MovedSidecars(tuple(self._moved.items()))))
 
     async def _watch(self, watcher: EngineWatcher) -> None:
         with self._watching:
@@ -224,6 +249,12 @@ class DockerAgent:
         agent = await self._joined_agent()
         request = write(ProxyTokenRequest(plan.namespace, plan.service_account, plan.hostname, plan.sites))
         token = read(JoinToken, await agent.request(b"POST", "/v1/node/proxy-tokens", request), lenient=True).token
+        if self.docker.tunnel_machine:
+            labels = tuple((dict(plan.labels) | {TUNNEL_MACHINE: to_label_value(agent.node)}).items())[:MAX_LABELS]
+            plan = attrs.evolve(plan, labels=labels, tunnel_host=self.settings.control.addresses[0].host)
+        elif self.docker.local_control is None:
+            # Otherwise sidecars reach the gateway like the control plane, which also works with a forwarded port.
+            plan = attrs.evolve(plan, tunnel_host=plan.tunnel_address)
         return attrs.evolve(plan, token=token, trust_bundle=agent.roots, hostname=f"{plan.hostname}.{agent.node}")
 
     async def _send_reports(self, watcher: EngineWatcher, logs: ProxyLogs) -> None:

@@ -17,6 +17,7 @@ from meshd.protocol.messages.docker import service_address
 from meshd.protocol.snapshot.cluster import Cluster
 from meshd.proxy.config import CompiledSnapshot
 from meshd.proxy.dns.records import Names
+from meshd.proxy.upstream.cluster import Upstream
 from meshd.proxy.upstream.instances import DirectAddress
 
 
@@ -60,6 +61,8 @@ def container_addresses(
         if cluster.service == service and not cluster.subset and (upstream := config.upstream(cluster.name)):
             if _has_tcp_route(config, cluster) or (len(named) > 1 and (cluster.hashing or cluster.outlier_detection)):
                 return ()
+            if _has_remote_host(upstream):
+                return ()
             endpoints.update(each.address for each in upstream.hosts.values())
     if not all(isinstance(each, DirectAddress) or is_local(each) for each in endpoints):
         return ()
@@ -84,13 +87,18 @@ def has_destination(
         return True
     for cluster in clusters:
         upstream = config.upstream(cluster.name)
-        if upstream is None or _has_tcp_route(config, cluster):
+        if upstream is None or _has_tcp_route(config, cluster) or _has_remote_host(upstream):
             return True
         if not all(
             isinstance(each.address, DirectAddress) or has_ended(each.address) for each in upstream.hosts.values()
         ):
             return True
     return _has_http_route(config, clusters[0].service)
+
+
+def _has_remote_host(upstream: Upstream) -> bool:
+    """A container behind a gateway can have the address of a local one."""
+    return any(each.endpoint.via is not None for each in upstream.hosts.values())
 
 
 def _has_http_route(config: CompiledSnapshot, service: str) -> bool:

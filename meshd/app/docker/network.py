@@ -24,7 +24,15 @@ import trio
 from meshd.app.docker.names import ContainerNames, container_addresses, has_destination, registered_address
 from meshd.app.docker.replacements import Replacements
 from meshd.caches import put_or_reset
-from meshd.capture.docker.messages import INBOUND_PORT, OUTBOUND_PORT, PROXY_PORTS, TUNNEL_PORT, ContainerState, Peer
+from meshd.capture.docker.messages import (
+    GATEWAY_TUNNEL_PORT,
+    INBOUND_PORT,
+    OUTBOUND_PORT,
+    PROXY_PORTS,
+    TUNNEL_PORT,
+    ContainerState,
+    Peer,
+)
 from meshd.errors import ConfigError, ConnectionLost, Denied
 from meshd.net.abc import Connection, Listener
 from meshd.net.address import Address, is_ip_literal
@@ -75,6 +83,8 @@ class PeerIndex:
         for peer in peers:
             index.by_service.setdefault(service_address(peer.service), []).append(peer)
             index.by_address.update(dict.fromkeys(peer.addresses, peer))
+            # The control plane may not know the new address of the machine yet.
+            index.by_registration[peer.own_address, 0] = peer
             index.by_registration[peer.registered_host, peer.tunnel_port] = peer
         return index
 
@@ -142,11 +152,17 @@ class PreparingListener:
     """A ``Listener`` for the connections of several sockets. Each connection is prepared in its own task."""
 
     def __init__(self, sources: Mapping[SocketListener[SocketConnection], Prepare], nursery: trio.Nursery) -> None:
-        self._listeners = list(sources)
-        self.address = self._listeners[0].address
+        self._listeners: list[SocketListener[SocketConnection]] = []
+        self._nursery = nursery
+        self.address = next(iter(sources)).address
         self._sender, self._receiver = trio.open_memory_channel[SocketConnection](0)
         for listener, prepare in sources.items():
-            nursery.start_soon(run_job, self._accept_from, listener, prepare, nursery)
+            self.add(listener, prepare)
+
+    def add(self, listener: SocketListener[SocketConnection], prepare: Prepare) -> None:
+        """Also accept the connections of this socket, until it is closed."""
+        self._listeners.append(listener)
+        self._nursery.start_soon(run_job, self._accept_from, listener, prepare, self._nursery)
 
     async def accept(self) -> Connection:
         return await self._receiver.receive()
@@ -188,6 +204,8 @@ class ContainerNetwork:
     nursery: trio.Nursery
     current_config: Callable[[], CompiledSnapshot | None]
     tunnels: tuple[Address, ...] = ()
+    _inbound: PreparingListener | None = attrs.field(default=None, init=False)
+    _tunnel_listeners: dict[Address, SocketListener[SocketConnection]] = attrs.field(factory=dict, init=False)
     _state: ContainerState = attrs.field(factory=ContainerState, init=False)
     _peers: PeerIndex = attrs.field(factory=PeerIndex, init=False)
     _connections: dict[str, PeerConnections] = attrs.field(factory=dict, init=False)
@@ -211,6 +229,7 @@ class ContainerNetwork:
         if state.peers != self._state.peers:
             self._renew_tcp_pool()
         self._state, self._peers = state, PeerIndex.of(state.peers)
+        self._close_former_ports()
         self._instances.clear()
         self._addresses_by_service.clear()
         replaced = self._replacements.update(state.peers, trio.current_time())
@@ -226,6 +245,24 @@ class ContainerNetwork:
         # A labelled container has got the address of an outsider. The agent releases it only after this state.
         for host in self._passed_through.keys() & self._peers.by_address.keys():
             self._passed_through.pop(host).abort()
+
+    def add_tunnel(self, address: Address) -> None:
+        """Accept at a new port of the machine, whose socket this process has received."""
+        self.tunnels += (address,)
+        if self._inbound is not None:
+            self._listen_tunnel(self._inbound, address)
+
+    def _listen_tunnel(self, inbound: PreparingListener, address: Address) -> None:
+        self._tunnel_listeners[address] = self.network.listen(address)
+        inbound.add(self._tunnel_listeners[address], self._prepare_tunnel)
+
+    def _close_former_ports(self) -> None:
+        """The machine has another address now, or none. The accepted connections continue."""
+        ports, hosts = (TUNNEL_PORT, self._state.tunnel_port), ("", self._state.registered_host)
+        for address in () if self._state.tunnel_port is None else list(self._tunnel_listeners):
+            if address.port not in ports or address.host not in hosts:
+                self._tunnel_listeners.pop(address).close()
+                self.tunnels = tuple(each for each in self.tunnels if each != address)
 
     def _renew_tcp_pool(self) -> None:
         """Let ``connect`` decide about the next TCP connections, because it avoids a container that is stopping."""
@@ -309,6 +346,8 @@ class ContainerNetwork:
                 raise ConnectionLost("its container is being replaced")
             route = self._peers.route(peer, address.port)
             return await self._connections.setdefault(peer.run, PeerConnections()).connect(self.network, route)
+        if address.port == GATEWAY_TUNNEL_PORT and (host := dict(self._state.gateway_hosts).get(address.host)):
+            return await self.network.connect(Address(host, address.port))
         if not source and self._find_replaced(address.host) is not None:
             raise ConnectionLost(ENDED)
         if not source and (passed := self._passed_through.get(address.host)) is not None:
@@ -320,8 +359,10 @@ class ContainerNetwork:
         if address.port == OUTBOUND_PORT:
             return PreparingListener({listener: self._prepare_outbound}, self.nursery)
         if address.port == INBOUND_PORT and self.tunnels:
-            tunnels = {self.network.listen(each): self._prepare_tunnel for each in self.tunnels}
-            return PreparingListener({listener: accept_unchanged, **tunnels}, self.nursery)
+            self._inbound = PreparingListener({listener: accept_unchanged}, self.nursery)
+            for each in self.tunnels:
+                self._listen_tunnel(self._inbound, each)
+            return self._inbound
         return listener
 
     async def _prepare_outbound(self, connection: SocketConnection) -> bool:

@@ -143,7 +143,15 @@ class ContainerProxy:
                 except ConnectionLost:
                     return
                 for each in sockets:
-                    each.sock.close()
+                    if (
+                        self.plan.is_gateway
+                        or each.address.port in messages.PROXY_PORTS
+                        or each.address in network.tunnels
+                    ):
+                        each.sock.close()
+                    else:
+                        proxy.parts.deps.resources.receive([each])
+                        network.add_tunnel(each.address)
                 network.nursery.start_soon(run_job, self._report, proxy, channel)
             state = received
             if state.has_ended:
@@ -303,6 +311,8 @@ def _sidecar(plan: ProxyPlan, state: ContainerState) -> tuple[ProxySettings, Cre
         workload=_workload(plan),
         state=STATE,
         captured=True,
+        tunnel=bool(plan.tunnel_host),
+        tunnel_control_host=plan.tunnel_host,
         limits=LIMITS,
         adapters=Path(messages.ADAPTERS_DIRECTORY) if plan.has_adapters else None,
         advertise=Address(state.registered_host, 0),
@@ -326,6 +336,8 @@ def _gateway(plan: ProxyPlan) -> tuple[ProxySettings, CreateRole[Role]]:
         limits=LIMITS,
         adapters=Path(messages.ADAPTERS_DIRECTORY) if plan.has_adapters else None,
         ports=tuple(PortMap(port, Address("", inner)) for port, inner in messages.GATEWAY_PORTS.items()),
+        tunnels=Address(plan.tunnel_host, messages.GATEWAY_TUNNEL_PORT) if plan.tunnel_address else None,
+        advertise=plan.tunnel_address,
     )
     return settings, lambda deps, _status: GatewayRole(
         settings, deps, has_spare_ports=True, public_ports=dict(plan.public_ports)

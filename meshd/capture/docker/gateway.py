@@ -1,4 +1,4 @@
-"""The gateway of a Docker machine, in the node agent. It exists only while a container has the label for a host."""
+"""The gateway of a Docker machine, in the node agent. It exists only for published hosts, and for tunnels."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from meshd.capture.docker import proxies
 from meshd.capture.docker.addresses import address_choices
 from meshd.capture.docker.containers import AGENT_LABEL, OWNER, Container, Summary
 from meshd.capture.docker.engine import DockerEngine, EngineError
-from meshd.capture.docker.messages import GATEWAY_PORTS, ContainerState, ProxyPlan
+from meshd.capture.docker.messages import GATEWAY_PORTS, GATEWAY_TUNNEL_PORT, ContainerState, ProxyPlan
 from meshd.capture.docker.proxies import ProxyContext, ProxyLink
 from meshd.capture.docker.settings import DockerSettings
 from meshd.capture.docker.sidecar import MAX_RETRY_DELAY, STOP_TIMEOUT, CapturedContainer
@@ -94,6 +94,11 @@ class DockerGateway:
     def __attrs_post_init__(self) -> None:
         self._link = ProxyLink(self.context)
 
+    @property
+    def tunnel_container(self) -> Container | None:
+        """Its container, if it runs and takes tunnels."""
+        return self._container if self.settings.tunnel_address else None
+
     def avoid(self, addresses: Mapping[str, frozenset[str]]) -> None:
         """Leave these addresses of each network to the containers that ask for them."""
         if addresses != self._fixed_addresses:
@@ -105,7 +110,9 @@ class DockerGateway:
     ) -> None:
         """Follow the captured containers. ``is_needed``: a container is published, even if it does not run now."""
         captured = list(containers)
-        published = (each.container.networks for each in captured if each.workload.sites and not each.has_exited)
+        tunnels = self.settings.tunnel_address
+        called = (each for each in captured if each.workload.sites or tunnels)
+        published = (each.container.networks for each in called if not each.has_exited)
         # In a macvlan network, the gateway takes an address of the LAN.
         needed = (name for each in published for name in each.keys() & bridges or each)
         networks = frozenset(needed) if is_needed else None
@@ -113,7 +120,8 @@ class DockerGateway:
             self._networks = networks
             self._changed.set()
         if self._container is not None:
-            self._link.publish(ContainerState(peers=tuple(each.as_peer(self._container) for each in captured)))
+            peers = tuple(each.as_peer(self._container) for each in captured)
+            self._link.publish(ContainerState(peers=peers, gateway_hosts=((tunnels, "127.0.0.1"),) if tunnels else ()))
 
     def refresh(self) -> None:
         """Compare the gateway with the engine again."""
@@ -149,8 +157,7 @@ class DockerGateway:
         ports = dict(zip(GATEWAY_PORTS.values(), (settings.http_port, settings.https_port), strict=True))
         ipv6_ports = ports if is_wildcard_host(host) else {}
         owner = f"{self.context.image} {host} {settings.http_port} {settings.https_port}"
-        if self.context.adapters:
-            owner += f" {self.context.adapters}"
+        owner = " ".join(filter(None, (owner, self.context.adapters, settings.tunnel_address)))
         present = await engine.inspect_running(self.name)
         if present is not None and present.labels.get(OWNER) == owner:
             # It usually has these ports already, but an earlier agent may have ended before it sent them.
@@ -164,8 +171,12 @@ class DockerGateway:
             service_account=NAME,
             labels=(("istio", "ingressgateway"),),
             public_ports=tuple((port, ports[inner]) for port, inner in GATEWAY_PORTS.items() if ports[inner]),
+            tunnel_address=settings.tunnel_address,
         )
         bindings = {f"{port}/tcp": [{"HostIp": host, "HostPort": str(public)}] for port, public in ports.items()}
+        if settings.tunnel_address:
+            binding = {"HostIp": settings.tunnel_address, "HostPort": str(GATEWAY_TUNNEL_PORT)}
+            bindings[f"{GATEWAY_TUNNEL_PORT}/tcp"] = [binding]
         additions = {
             "Labels": {OWNER: owner, AGENT_LABEL: self.agent},
             "ExposedPorts": {each: {} for each in bindings},

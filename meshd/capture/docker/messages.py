@@ -32,6 +32,8 @@ OUTBOUND_PORT: Final = 15001
 INBOUND_PORT: Final = 15006
 TUNNEL_PORT: Final = 15008
 """It accepts only mutual TLS, for all ports of the application. The server name selects the port."""
+GATEWAY_TUNNEL_PORT: Final = 15009
+"""The gateway takes the tunnels of other machines there, in its container and on its machine."""
 DNS_PORT: Final = 15053
 STATS_PORT: Final = 15090
 FIRST_CONTROL_PORT: Final = 15030
@@ -64,6 +66,10 @@ class ProxyPlan:
     """Whether its container has ``ADAPTERS_DIRECTORY``."""
     public_ports: tuple[tuple[int, int], ...] = ()
     """The ports of Gateways, each with the port of the machine at which Docker publishes it."""
+    tunnel_address: str = ""
+    """For the gateway: as in ``DockerSettings``."""
+    tunnel_host: str = ""
+    """Where tunnels go. For a sidecar: the host of the control plane, or "" without a tunnel."""
     control: str = ""
     token: str = attrs.field(default="", repr=False)
     trust_bundle: str = attrs.field(default="", repr=False)
@@ -167,6 +173,8 @@ class Peer:
     """The name of the container, its hostname and its short ID, in lower case."""
     addresses: tuple[str, ...] = ()
     """Its addresses in the networks that it shares with the proxy."""
+    own_address: str = ""
+    """It has registered this address if the machine had none when it started."""
     registered_host: str = ""
     tunnel_port: int = 0
     """The port of the machine that it has registered; 0 if it has registered its own address and ports."""
@@ -208,6 +216,10 @@ class ContainerState:
     address: str = ""
     """One of its own addresses."""
     registered_host: str = ""
+    tunnel_port: int | None = None
+    """As in ``Peer``. None if an agent of 0.8.0 has sent this state."""
+    gateway_hosts: tuple[tuple[str, str], ...] = ()
+    """The ``tunnel_address`` of this machine, and the address at which this container reaches that gateway."""
     ports: tuple[ContainerPort, ...] = ()
     sites: tuple[str, ...] = ()
     password: str = attrs.field(default="", repr=False)

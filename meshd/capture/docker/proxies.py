@@ -10,7 +10,7 @@ from __future__ import annotations
 import math
 import os
 import socket
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import ExitStack, closing, suppress
 from functools import partial
 from typing import Any, Final
@@ -40,6 +40,8 @@ NO_UPDATES: Final = {"com.centurylinklabs.watchtower.enable": "false"}
 """Watchtower would create a proxy again with its used token."""
 LAUNCHER: Final = ("python3", "-m", "meshd.app.process.launcher")
 TUNNEL_LABEL: Final = "meshd.dev/tunnel-port"
+ADDRESS_LABEL: Final = "meshd.dev/machine-address"
+"""The address of the machine at the start of a sidecar. One with this label can take another address later."""
 TUNNEL_PORTS: Final = range(15100, 16000)
 """The ports of the machine at which other machines reach its containers."""
 BACKLOG: Final = 1024
@@ -48,6 +50,14 @@ MAX_CONNECTIONS: Final = 16
 NAME_TIMEOUT: Final = 10 * SECONDS
 """How long the engine may need to remove the previous container with the same name."""
 RETRY_INTERVAL: Final = 0.05 * SECONDS
+
+
+@attrs.frozen
+class MachinePort:
+    """Where other machines reach a sidecar; "" and 0 if they cannot."""
+
+    host: str = ""
+    port: int = 0
 
 
 @attrs.frozen
@@ -69,6 +79,10 @@ class ProxyContext:
     """The machine's directory with the Python filters of all proxies. No label or mount of a project changes it."""
     keep_log: Callable[[str, str, str], None] = lambda _identifier, _container, _service: None
     """``ProxyLogs.follow``."""
+    moved: Mapping[str, MachinePort] = attrs.field(factory=dict)
+    """The sidecars whose labels are out of date, by ID. Docker cannot change a label."""
+    note_moved: Callable[[str, MachinePort], None] = lambda _identifier, _port: None
+    """Adds to ``moved``, also for later agents."""
 
 
 async def create_proxy(
@@ -199,6 +213,8 @@ class ProxyLink:
     on_ready: Callable[[], None] = lambda: None
     sockets: Sequence[BoundSocket] = ()
     """The sockets for a new sidecar."""
+    added_sockets: Sequence[BoundSocket] = attrs.field(default=(), init=False)
+    """Those for a running one."""
     user: int = messages.ISTIO_USER
     """That of the proxy."""
     policies: messages.Policies = attrs.field(factory=messages.Policies, init=False)
@@ -270,7 +286,7 @@ class ProxyLink:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(wait_closed)
                 with suppress(ConnectionLost):
-                    await send_sockets(channel, self.sockets)
+                    await send_sockets(channel, (*self.sockets, *self.added_sockets))
                     while True:
                         changed = self._changed
                         if self._state is not None:

@@ -36,12 +36,14 @@ from meshd.capture.docker.messages import (
 )
 from meshd.capture.docker.names import NameHistory, unrelated_names
 from meshd.capture.docker.pings import Pings, ping_destinations
-from meshd.capture.docker.proxies import TUNNEL_LABEL, ProxyContext, ProxyLink
+from meshd.capture.docker.proxies import ADDRESS_LABEL, TUNNEL_LABEL, MachinePort, ProxyContext, ProxyLink
+from meshd.capture.docker.settings import DockerSettings
 from meshd.capture.docker.syn_queue import Verdict
 from meshd.capture.docker.udp_log import UdpLog
 from meshd.children import RestartBackoff
 from meshd.errors import ConnectionLost, MeshdError
 from meshd.net.address import Address
+from meshd.net.handover import BoundSocket
 from meshd.net.timers import next_tick
 from meshd.protocol.messages.docker import ContainerCondition, ContainerProblem
 from meshd.protocol.messages.problems import HEALTH_PENDING, NEVER_LISTENED, PAUSED, STOPPING, ApplicationFault
@@ -76,7 +78,7 @@ class CapturedContainer:
     container: Container
     workload: ContainerWorkload
     context: ProxyContext
-    advertise: str
+    settings: DockerSettings
     on_change: Callable[[], None]
     is_ready: bool = False
     """Whether its sidecar has begun to serve."""
@@ -93,6 +95,8 @@ class CapturedContainer:
     _sidecar: str = attrs.field(default="", init=False)
     """The ID of the sidecar's container."""
     _tunnel_port: int = attrs.field(default=0, init=False)
+    _is_moving: bool = attrs.field(default=False, init=False)
+    """Whether its running sidecar does not know the present address of the machine yet."""
     _listening: frozenset[int] = attrs.field(factory=frozenset, init=False)
     _known_ports: frozenset[int] = attrs.field(factory=frozenset, init=False)
     """A port stays in the service while the application restarts inside of its container."""
@@ -118,6 +122,9 @@ class CapturedContainer:
 
     def _note_ready(self) -> None:
         self.is_ready = True
+        if self._is_moving:
+            self.context.note_moved(self._sidecar, MachinePort(self.settings.advertise, self._tunnel_port))
+            self._end_move()
         self.on_change()
 
     @property
@@ -180,10 +187,10 @@ class CapturedContainer:
     def _overdue_problem(self) -> str:
         return f"its sidecar is not ready: see `docker logs {self.container.sidecar_name}`"
 
-    @property
-    def _owner(self) -> str:
+    def _owner(self, machine_address: str) -> str:
         """The label by which an agent recognizes the sidecar of this run."""
-        return " ".join(filter(None, (self.container.run, self.advertise, f"user={SIDECAR_USER}")))
+        tunnel = "tunnel" if self.settings.tunnel_machine else ""
+        return " ".join(filter(None, (self.container.run, machine_address, tunnel, f"user={SIDECAR_USER}")))
 
     async def capture(self, container: Container, iptables: Iptables, *, is_retry: bool = False) -> None:
         """Redirect all connections of the container to the ports of its sidecar. A second call replaces the rules.
@@ -233,23 +240,40 @@ class CapturedContainer:
 
     async def adopt_or_bind(self) -> None:
         """Find its running sidecar, or bind the ports for a new one. A sidecar that does not fit the rules is removed."""
+        self._end_move()
         for summary in await self.context.engine.list_containers(OWNER):
             labels = summary["Labels"]
-            fits_rules = labels[OWNER] == self._owner and ORIGINAL_SOURCE_LABEL in labels
+            host = labels.get(ADDRESS_LABEL, self.settings.advertise)
+            fits_rules = labels[OWNER] == self._owner(host) and ORIGINAL_SOURCE_LABEL in labels
             if fits_rules and summary["State"] in {"running", "paused"}:
-                self._sidecar, self._tunnel_port = summary["Id"], int(labels[TUNNEL_LABEL])
-                self.is_ready = True
+                self._move_from(self.context.moved.get(summary["Id"], MachinePort(host, int(labels[TUNNEL_LABEL]))))
+                self._sidecar, self.is_ready = summary["Id"], True
                 return
             if labels[OWNER].startswith(self.container.run):
                 await self.context.engine.remove(summary["Id"])
         sockets = await trio.to_thread.run_sync(proxies.bind_sidecar_ports, self.context.kernel, self.container)
         self._link.sockets = sockets
-        if self.advertise:
-            sockets.append(proxies.bind_tunnel(self.advertise))
-            self._tunnel_port = sockets[-1].address.port
+        sockets += self._bind_machine_port()
+
+    def _bind_machine_port(self) -> list[BoundSocket]:
+        sockets = [proxies.bind_tunnel(self.settings.advertise)] if self.settings.advertise else []
+        self._tunnel_port = sockets[0].address.port if sockets else 0
+        return sockets
+
+    def _move_from(self, present: MachinePort) -> None:
+        """A running sidecar gets the new address of the machine, so that no connection ends."""
+        self._tunnel_port = present.port
+        if present.host != self.settings.advertise:
+            self._link.added_sockets, self._is_moving = self._bind_machine_port(), True
+
+    def _end_move(self) -> None:
+        for each in self._link.added_sockets:
+            each.sock.close()
+        self._link.added_sockets, self._is_moving = (), False
 
     def close(self) -> None:
         """Close the agent's copies of the sidecar's sockets."""
+        self._end_move()
         self._pings.close()
         self._udp_log.close()
         for each in self._link.sockets:
@@ -360,14 +384,19 @@ class CapturedContainer:
             namespace=workload.namespace,
             service=workload.service,
             service_account=workload.service_account,
-            labels=containers.registered_labels(self.container, workload, self.advertise),
+            labels=containers.registered_labels(self.container, workload, self.settings.machine),
             sites=workload.sites,
         )
         # An engine that stops sends its signal to all containers at once. The sidecar ends after its application.
         stop_timeout = self.container.stop_timeout + STOP_TIMEOUT
         settings = {
             "StopTimeout": -1 if math.isinf(stop_timeout) else int(stop_timeout),
-            "Labels": {OWNER: self._owner, TUNNEL_LABEL: str(self._tunnel_port), ORIGINAL_SOURCE_LABEL: "true"},
+            "Labels": {
+                OWNER: self._owner(self.settings.advertise),
+                ADDRESS_LABEL: self.settings.advertise,
+                TUNNEL_LABEL: str(self._tunnel_port),
+                ORIGINAL_SOURCE_LABEL: "true",
+            },
             "HostConfig": {"NetworkMode": f"container:{self.container.id}"},
         }
         self._sidecar = await proxies.create_proxy(
@@ -423,7 +452,7 @@ class CapturedContainer:
 
     @property
     def _registered_host(self) -> str:
-        return self.advertise or self.container.address
+        return self.settings.advertise or self.container.address
 
     @property
     def _is_healthy(self) -> bool:
@@ -435,9 +464,13 @@ class CapturedContainer:
         return self.container, self._listening, self._is_unreachable, self.policies, self.as_peer(self.container)
 
     def publish(
-        self, others: Sequence[CapturedContainer], bridges: Mapping[str, Bridge], history: NameHistory = NameHistory()
+        self,
+        others: Sequence[CapturedContainer],
+        bridges: Mapping[str, Bridge],
+        history: NameHistory = NameHistory(),
+        gateway: Container | None = None,
     ) -> None:
-        """Send the present state to the sidecar."""
+        """Send the present state to the sidecar. ``gateway``: that of this machine, if it takes tunnels."""
         ports = self.workload.with_listening(self._known_ports)
         problem = HEALTH_PROBLEMS.get(self.container.health, "")
         fault = ApplicationFault.UNHEALTHY
@@ -462,6 +495,8 @@ class CapturedContainer:
         state = ContainerState(
             address=self.container.address,
             registered_host=self._registered_host,
+            tunnel_port=self._tunnel_port,
+            gateway_hosts=self._gateway_hosts(gateway),
             ports=tuple(ContainerPort(each.number, each.protocol, self._tunnel_port) for each in ports),
             sites=self.workload.sites,
             password=self.workload.password,
@@ -487,6 +522,11 @@ class CapturedContainer:
         listening = (Address(host, port) for host, each in peers.items() for port in each.open_ports())
         self._closed_ports.set_open(frozenset((*listening, *(Address(each, 0) for each in state.outsiders))))
 
+    def _gateway_hosts(self, gateway: Container | None) -> tuple[tuple[str, str], ...]:
+        """An internal network has no route to the published port of the gateway."""
+        shared = () if gateway is None else _shared_addresses(gateway, self.container)
+        return tuple((self.settings.tunnel_address, host) for host in shared[:1])
+
     def open_ports(self) -> list[int]:
         """The ports that need no ``check_port``; 0 stands for all."""
         if self._link.inbound.are_forwarded:
@@ -505,14 +545,14 @@ class CapturedContainer:
 
     def as_peer(self, caller: Container) -> Peer:
         """This container, as the proxy of another one sees it."""
-        shared = (addresses for name, addresses in self.container.networks.items() if name in caller.networks)
         ports = tuple(sorted(self._known_ports))
         return Peer(
             run=self.container.run,
             service=self.workload.host,
             account=f"ns/{self.workload.namespace}/sa/{self.workload.service_account}",
             names=(self.container.name.lower(), self.container.hostname.lower(), self.container.id[:12]),
-            addresses=tuple(address for addresses in shared for address in addresses),
+            addresses=_shared_addresses(self.container, caller),
+            own_address=self.container.address,
             registered_host=self._registered_host,
             tunnel_port=self._tunnel_port,
             ports=ports if self._is_healthy else (),
@@ -527,3 +567,8 @@ class CapturedContainer:
             has_rollout=containers.has_rollout_label(self.container.labels),
             has_sidecar=self.is_ready,
         )
+
+
+def _shared_addresses(container: Container, caller: Container) -> tuple[str, ...]:
+    shared = (addresses for name, addresses in container.networks.items() if name in caller.networks)
+    return tuple(address for addresses in shared for address in addresses)

@@ -439,7 +439,7 @@ class EngineWatcher:
             known.container = container
             return
         workload = self._plan.sidecars[container.id]
-        captured = CapturedContainer(container, workload, self.context, self.settings.advertise, self._publish)
+        captured = CapturedContainer(container, workload, self.context, self.settings, self._publish)
         with ExitStack() as failure:
             failure.callback(captured.close)
             await captured.adopt_or_bind()
@@ -504,6 +504,11 @@ class EngineWatcher:
                     case plan.RenameProxy():
                         await engine.request("POST", f"/containers/{repair.id}/rename?name={quote(repair.name)}")
 
+    @property
+    def _needs_gateway(self) -> bool:
+        """The gateway at the other end of the tunnels publishes the hosts of a machine behind NAT."""
+        return bool(self.settings.tunnel_address) or (self._plan.needs_gateway and not self.settings.tunnel_machine)
+
     def _publish(self) -> None:
         """Send the present state to all proxies, and update the report."""
         captured = list(self._captured.values())
@@ -512,18 +517,19 @@ class EngineWatcher:
                 self._lookups.release(each.container.id)
         # A running proxy would end its connections to the containers that a new agent has not found yet.
         if self._has_read_engine:
-            version = [(each, each.version) for each in captured], self._plan.bridges, self._plan.history
+            gateway = self._gateway.tunnel_container
+            version = [(each, each.version) for each in captured], self._plan.bridges, self._plan.history, gateway
             before, self._published = self._published, version
             # Each sidecar gets all containers, so this work grows with the square of their number.
             for each in captured if self._published != before else ():
-                each.publish(captured, self._plan.bridges, self._plan.history)
-            self._gateway.update(captured, self._plan.bridges, is_needed=self._plan.needs_gateway)
+                each.publish(captured, self._plan.bridges, self._plan.history, gateway)
+            self._gateway.update(captured, self._plan.bridges, is_needed=self._needs_gateway)
         self._update_report()
 
     def _update_report(self) -> None:
         now = self.wall_clock()
         observations = dict(self._observe(now))
-        statuses = find_statuses(self._state, self._plan, observations, self.settings.advertise, now)
+        statuses = find_statuses(self._state, self._plan, observations, self.settings.machine, now)
         errors, warnings = [*self._find_engine_errors(), self._gateway.problem], [*self._find_limits()]
         for identifier in sorted(observations.keys() - self._plan.hosts.keys()):
             for problem in observations[identifier].problems:
@@ -538,7 +544,7 @@ class EngineWatcher:
             services=self._plan.services,
         ).with_statuses(statuses)
         names = sorted(each.name for each in self._plan.members.values() if each.pid)
-        names += [self._gateway.name] if self._plan.needs_gateway else []
+        names += [self._gateway.name] if self._needs_gateway else []
         if self._has_read_engine and len(names) <= MAX_REPORTED_CONTAINERS:
             report = attrs.evolve(report, containers=tuple(names), is_complete=True)
         if report != self.report:

@@ -24,6 +24,7 @@ from meshd.cli.clients.meshes import (
     runs_as_service_user,
 )
 from meshd.cli.clock import wall_clock
+from meshd.cli.options.state import PUBLISHED_ADDRESS, UNKNOWN_HOST
 from meshd.control import discovery
 from meshd.control.audit import AuditLog
 from meshd.control.replicas import receipts
@@ -31,7 +32,7 @@ from meshd.control.replicas.lock import FILE, is_copy_locked
 from meshd.control.state.names import AUDIT_LOG, SIGNING_ROOT
 from meshd.disk import files
 from meshd.errors import UNREACHABLE, IdentityError, StartError
-from meshd.net.address import Address, is_loopback
+from meshd.net.address import Address, is_loopback, is_wildcard_host
 from meshd.net.linux import is_listening, own_addresses
 from meshd.unknown import Unknown, UnknownResult
 
@@ -161,6 +162,9 @@ def external_url(state: Path) -> str:
 
     ``HOST`` is a placeholder if this machine does not know it.
     """
+    if published := os.environ.get(PUBLISHED_ADDRESS):
+        host = UNKNOWN_HOST if is_loopback(published) or is_wildcard_host(published) else published
+        return f"https://{Address(host, API_PORT)}"
     running = find_control_plane_of(state)
     url = running.url if running else f"https://127.0.0.1:{API_PORT}"
     return url if _is_loopback_only(url) else to_external_url(url)
@@ -179,7 +183,7 @@ def _is_loopback_only(url: str) -> bool:
 def to_external_url(url: str) -> str:
     """A control plane's URL for another machine."""
     address = Address.parse(url.removeprefix("https://"))
-    host = next(iter(own_addresses()), "HOST") if is_loopback(address.host) else address.host
+    host = next(iter(own_addresses()), UNKNOWN_HOST) if is_loopback(address.host) else address.host
     return f"https://{Address(host, address.port)}"
 
 

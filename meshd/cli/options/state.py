@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Final
 
 import typer
 
 from meshd.cli.options import parsers
 from meshd.cli.output import print_message
 from meshd.net.address import Address, is_loopback
+
+PUBLISHED_ADDRESS: Final = "MESHD_PUBLISHED_ADDRESS"
+"""The variable with the address at which Docker publishes a control plane. Its container has another one."""
+UNKNOWN_HOST: Final = "HOST"
 
 StateOption = Annotated[
     Path | None,
@@ -45,7 +50,15 @@ def is_local(url: str) -> bool:
 
 def warn_if_local(url: str) -> None:
     """Say why other machines cannot use a URL."""
-    if is_local(url):
+    if url.startswith(f"https://{UNKNOWN_HOST}:"):
+        hint = f"replace {UNKNOWN_HOST} with an address of the control plane's machine"
+        if is_loopback(os.environ.get(PUBLISHED_ADDRESS, "")):
+            hint = (
+                "other machines cannot reach the control plane yet: add MESHD_ADDRESS with this machine's address to "
+                f".env, or MESHD_TUNNEL_ADDRESS if they are behind NAT, run `docker compose up --detach`, and {hint}"
+            )
+        print_message(hint)
+    elif is_local(url):
         print_message(
             "the control plane accepts connections only from this machine; start it with --listen :15012 for others"
         )

@@ -85,6 +85,9 @@ def create(
             if upstream is None and not is_gateway(namespace, service_account):
                 print_message("with sudo and --upstream :PORT, that command also starts the sidecar")
             warn_if_local(join)
+        else:
+            print_message(f"and with --control {created['control']}")
+            warn_if_local(created["control"])
         print(created["token"])
     else:
         emit_data(output, created)

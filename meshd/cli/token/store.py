@@ -33,20 +33,24 @@ def create_token(
 
     Returns:
         ``token``, ``id``, ``identity``, ``expires`` and ``ca_hash``. A token for a workload also has ``join``, the
-        URL for ``meshd join`` on another machine.
+        URL for ``meshd join`` on another machine. One for a node agent has ``control``.
     """
     if control:
         created = ask_remote_control_plane(
             control, TokenResponse, "tokens", TokenRequest(service_account, namespace, int(ttl), node)
         )
         row = {"token": created.token, **attrs.asdict(created.made), "ca_hash": created.ca_hash}
-        return row if node else row | {"join": f"{to_external_url(control)}#{created.ca_hash}"}
+        return _with_url(row, to_external_url(control), is_for_node=bool(node))
     directory = control_state(state)
     pin = ca_hash_of(directory)
     token, secret = _create(directory, namespace if service_account else "", service_account, ttl, node)
     write_audit_entry(directory, "token_created", token=token.id, identity=token.identity)
     row = {"token": secret, **_row(token, token.created), "ca_hash": pin}
-    return row if node else row | {"join": f"{external_url(directory)}#{pin}"}
+    return _with_url(row, external_url(directory), is_for_node=bool(node))
+
+
+def _with_url(row: dict[str, Any], url: str, *, is_for_node: bool) -> dict[str, Any]:
+    return row | ({"control": url} if is_for_node else {"join": f"{url}#{row['ca_hash']}"})
 
 
 def _create(state: Path, namespace: str, service_account: str, ttl: float, node: str) -> tuple[Token, str]:

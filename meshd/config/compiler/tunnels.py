@@ -37,7 +37,8 @@ def with_tunnelled_instances(instances: Instances, access: TunnelAccess | None) 
         if route is None:
             reachable.append((backend, endpoint))
         elif _is_neighbour(backend.labels.get(TUNNEL_MACHINE, ""), access):
-            reachable.append((backend, attrs.evolve(endpoint, host=route.local_host)))
+            # A container of the gateway's machine may have the same address.
+            reachable.append((backend, attrs.evolve(endpoint, host=route.local_host, address_scope="local")))
         elif route.gateways and endpoint.mtls:
             # With a scope, DNS does not answer with an address that no application can reach.
             reachable.append((backend, route.endpoint(attrs.evolve(endpoint, address_scope=TUNNEL_NETWORK))))

@@ -12,7 +12,7 @@ from meshd.control.instances.builds import build_of_labels
 from meshd.control.instances.instance import Crash, Instance, InstanceId, Platform, State
 from meshd.control.instances.sidecars import Proxy, read_sidecar
 from meshd.control.sources.sidecars.workloads import Workload
-from meshd.protocol.messages.builds import BUILD_CREATED
+from meshd.protocol.messages.builds import BUILD_CREATED, to_label_value
 from meshd.protocol.messages.docker import ContainerCondition, ContainerCrash, ContainerStatus
 from meshd.protocol.messages.problems import PAUSED, ApplicationFault
 from meshd.text import format_count, mask_unprintable
@@ -58,6 +58,11 @@ def read_container(
     else:
         assert container is not None
         instance = _without_sidecar(container)
+        registration = proxy.workload.registration
+        if registration.ports and registration.ports[0].inbound_port:
+            # A sidecar keeps its labels when its machine gets an address.
+            build = attrs.evolve(instance.build, place=to_label_value(registration.address))
+            instance = attrs.evolve(instance, build=build) if build.id else instance
     if container is None:
         return instance
     is_starting = proxy is not None and proxy.is_starting

@@ -22,6 +22,7 @@ from meshd.app.docker.network import (
     tunnel_destination,
 )
 from meshd.capture.docker.messages import (
+    GATEWAY_TUNNEL_PORT,
     INBOUND_PORT,
     OUTBOUND_PORT,
     TUNNEL_PORT,
@@ -673,3 +674,32 @@ async def test_a_finished_attempt_to_connect_is_forgotten():
     connections = PeerConnections()
     await connections.connect(SimpleNamespace(connect=AsyncMock()), Address("10.0.0.1", 80))
     assert not connections._connecting
+
+
+async def test_a_port_of_the_machine_opens_and_closes_while_the_sidecar_runs(nursery):
+    listeners = {}
+
+    def listen(address, **_):
+        return listeners.setdefault(address, Mock(address=address, accept=trio.sleep_forever))
+
+    own, machine = Address("", TUNNEL_PORT), Address("10.0.0.1", 15100)
+    network = ContainerNetwork(Mock(listen=listen), nursery, lambda: None, (own,))
+    network.listen(Address("", INBOUND_PORT))
+    network.add_tunnel(machine)
+    for state in (ContainerState(registered_host="10.0.0.1", tunnel_port=15100), ContainerState()):
+        network.adopt(state)
+        assert not listeners[machine].close.called
+    network.adopt(ContainerState(registered_host="172.18.0.2", tunnel_port=0))
+    assert [address for address, each in listeners.items() if each.close.called] == [machine]
+
+
+def test_a_container_is_found_at_the_address_that_it_had_registered_before():
+    moved = attrs.evolve(DB, own_address="172.18.0.2", registered_host="10.0.0.1", tunnel_port=15100)
+    assert PeerIndex.of([moved]).find_endpoint(Address("172.18.0.2", 5432)) == moved
+
+
+async def test_the_gateway_for_tunnels_is_reached_in_a_common_network(nursery):
+    network = ContainerNetwork(Mock(connect=AsyncMock(side_effect=lambda address, **_: address)), nursery, lambda: None)
+    network.adopt(ContainerState(gateway_hosts=(("203.0.113.1", "172.18.0.9"),)))
+    assert (await network.connect(Address("203.0.113.1", GATEWAY_TUNNEL_PORT))).host == "172.18.0.9"
+    assert (await network.connect(Address("203.0.113.1", 443))).host == "203.0.113.1"

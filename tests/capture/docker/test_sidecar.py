@@ -21,7 +21,7 @@ from meshd.capture.docker.engine import EngineError
 from meshd.capture.docker.gateway import DockerGateway, remove_gateway
 from meshd.capture.docker.kernel import Kernel
 from meshd.capture.docker.messages import ProxyPlan
-from meshd.capture.docker.proxies import TUNNEL_LABEL, ProxyContext, ProxyLink, create_proxy
+from meshd.capture.docker.proxies import ADDRESS_LABEL, TUNNEL_LABEL, MachinePort, ProxyContext, ProxyLink, create_proxy
 from meshd.capture.docker.settings import DockerSettings
 from meshd.capture.docker.sidecar import ORIGINAL_SOURCE_LABEL, SIDECAR_TIMEOUT, CapturedContainer
 from meshd.capture.docker.syn_queue import Verdict
@@ -63,7 +63,7 @@ async def test_a_container_counts_as_stopping_only_for_a_while_after_its_stop_si
     stop_signal, sent, expected, autojump_clock
 ):
     db = container("db", stop_signal=stop_signal, stop_timeout=20)
-    captured = CapturedContainer(db, workload_of(db), CONTEXT, "", lambda: None)
+    captured = CapturedContainer(db, workload_of(db), CONTEXT, DockerSettings(), lambda: None)
     captured.note_signal(sent)
     await trio.sleep(19)
     assert captured.as_peer(db).is_stopping == expected
@@ -73,7 +73,7 @@ async def test_a_container_counts_as_stopping_only_for_a_while_after_its_stop_si
 
 async def test_an_exposed_number_that_is_no_port_is_ignored():
     db = container("db", exposed=("0/tcp", "5432/tcp", "70000/tcp"))
-    captured = CapturedContainer(db, workload_of(db), CONTEXT, "", lambda: None)
+    captured = CapturedContainer(db, workload_of(db), CONTEXT, DockerSettings(), lambda: None)
     captured.publish([captured], {})
     assert [each.number for each in captured.workload.ports] == [5432]
 
@@ -88,7 +88,7 @@ def running_container(stderr):
 async def test_without_pidfd_only_the_engine_reports_the_end(monkeypatch):
     monkeypatch.delattr(os, "pidfd_open", raising=False)
     db = container("db")
-    captured = CapturedContainer(db, workload_of(db), CONTEXT, "", lambda: None)
+    captured = CapturedContainer(db, workload_of(db), CONTEXT, DockerSettings(), lambda: None)
     await captured._wait_exit()
     assert not captured.has_exited
 
@@ -98,7 +98,7 @@ async def test_the_gateway_leaves_the_network_before_the_engine_reports_the_end(
     gateway, changed = DockerGateway("gateway", "", CONTEXT, DockerSettings(), lambda: None), trio.Event()
     with running_container(None) as db:
         workload = attrs.evolve(workload_of(db), sites=("db.test",))
-        captured = CapturedContainer(db, workload, CONTEXT, "", changed.set)
+        captured = CapturedContainer(db, workload, CONTEXT, DockerSettings(), changed.set)
         nursery.start_soon(captured._wait_exit)
         await trio.testing.wait_all_tasks_blocked()
         gateway.update([captured], is_needed=True)
@@ -120,7 +120,9 @@ async def test_without_a_sidecar_the_output_has_the_reason_and_connections_end(o
     reader, writer = open_output()
     with running_container(writer) as db, socket.create_server(("127.0.0.1", 0)) as listener:
         listener.settimeout(0)
-        captured = CapturedContainer(db, workload_of(db), CONTEXT, "", lambda: None, problem="start the mesh")
+        captured = CapturedContainer(
+            db, workload_of(db), CONTEXT, DockerSettings(), lambda: None, problem="start the mesh"
+        )
         captured._link.sockets = [BoundSocket(Address("", 0), listener)]
         nursery.start_soon(captured._limit_waiting)
         async with await trio.open_tcp_stream(*listener.getsockname()) as caller:
@@ -137,7 +139,9 @@ async def test_a_proxy_has_no_privileges_and_replaces_only_another_proxy(autojum
     monkeypatch.setenv("HTTPS_PROXY", "squid:3128")
     engine = AsyncMock(inspect=AsyncMock(return_value=container("taken", labels)))
     db = container("db", LABELLED | {SERVICE_ACCOUNT: "account", "version": "1"})
-    captured = CapturedContainer(db, workload_of(db), attrs.evolve(CONTEXT, engine=engine), "", lambda: None)
+    captured = CapturedContainer(
+        db, workload_of(db), attrs.evolve(CONTEXT, engine=engine), DockerSettings(), lambda: None
+    )
     engine.request.side_effect = [EngineError(409, "in use"), {"Id": "new"}, None]
     with nullcontext() if labels else pytest.raises(MeshdError, match="another container"):
         await captured._start_sidecar()
@@ -153,7 +157,7 @@ async def test_a_proxy_has_no_privileges_and_replaces_only_another_proxy(autojum
 
 async def test_a_caller_learns_the_identity_and_only_the_addresses_in_its_networks():
     db = container("db", LABELLED | {SERVICE_ACCOUNT: "account"}, networks={"default": ("a",), "back": ("b",)})
-    peer = CapturedContainer(db, workload_of(db), CONTEXT, "", lambda: None).as_peer(container("web"))
+    peer = CapturedContainer(db, workload_of(db), CONTEXT, DockerSettings(), lambda: None).as_peer(container("web"))
     assert (peer.account, peer.addresses, peer.has_sidecar) == ("ns/shop/sa/account", ("a",), False)
 
 
@@ -205,7 +209,9 @@ async def test_a_running_sidecar_is_replaced_unless_it_fits_the_rules(labels, is
     running = {"Id": "1", "State": "running", "Labels": labels | {TUNNEL_LABEL: "0"}}
     engine = AsyncMock(list_containers=AsyncMock(return_value=[running]))
     db = container("db", started_at="now", user="1337")
-    captured = CapturedContainer(db, workload_of(db), attrs.evolve(CONTEXT, engine=engine), "", lambda: None)
+    captured = CapturedContainer(
+        db, workload_of(db), attrs.evolve(CONTEXT, engine=engine), DockerSettings(), lambda: None
+    )
     await captured.adopt_or_bind()
     assert (captured.is_ready, engine.remove.called) == (is_adopted, not is_adopted)
     rules = container_rules(captured.workload, has_docker_dns=True, ipv6=False).restore()
@@ -218,7 +224,7 @@ async def test_a_running_sidecar_is_replaced_unless_it_fits_the_rules(labels, is
 )
 async def test_only_a_label_promises_a_port(labels, has_listened, is_failure):
     worker = container("worker", LABELLED | labels, exposed=("3000/tcp",))
-    captured = CapturedContainer(worker, workload_of(worker), CONTEXT, "", lambda: None)
+    captured = CapturedContainer(worker, workload_of(worker), CONTEXT, DockerSettings(), lambda: None)
     captured._has_listened = has_listened
     captured.publish([captured], {})
     assert captured._link._state.trouble == ("no process listens at its ports" if is_failure else NEVER_LISTENED)
@@ -228,7 +234,7 @@ async def test_only_a_label_promises_a_port(labels, has_listened, is_failure):
 @pytest.mark.parametrize(("health", "kind"), [("paused", "stopped"), ("unhealthy", "unhealthy")])
 async def test_a_paused_container_has_its_own_kind(health, kind):
     web = container("web", LABELLED, health=health)
-    captured = CapturedContainer(web, workload_of(web), CONTEXT, "", lambda: None)
+    captured = CapturedContainer(web, workload_of(web), CONTEXT, DockerSettings(), lambda: None)
     captured.publish([captured], {})
     assert captured._link._state.problem_kind == kind
 
@@ -237,7 +243,7 @@ async def test_a_paused_container_has_its_own_kind(health, kind):
 @pytest.mark.parametrize("health", ["starting", "unhealthy"])
 async def test_a_pending_health_check_is_no_failure_but_other_instances_come_first(health, listening):
     web = container("web", LABELLED | {PORTS: "80"}, health=health)
-    captured = CapturedContainer(web, workload_of(web), CONTEXT, "", lambda: None)
+    captured = CapturedContainer(web, workload_of(web), CONTEXT, DockerSettings(), lambda: None)
     captured._listening = captured._known_ports = listening
     captured.publish([captured], {})
     registration = Registration(problem=captured._link._state.trouble, problem_kind=captured._link._state.problem_kind)
@@ -263,7 +269,7 @@ async def test_an_application_that_listens_only_on_loopback(tmp_path, labels, ex
     (tmp_path / "1/net/tcp").write_text("\n".join(("title", *rows)))
     web = container("web", LABELLED | labels, exposed=exposed)
     captured = CapturedContainer(
-        web, workload_of(web), attrs.evolve(CONTEXT, kernel=Kernel(tmp_path)), "", lambda: None
+        web, workload_of(web), attrs.evolve(CONTEXT, kernel=Kernel(tmp_path)), DockerSettings(), lambda: None
     )
     await captured.scan()
     assert captured.loopback is None, "it is still starting"
@@ -276,7 +282,7 @@ async def test_an_application_that_listens_only_on_loopback(tmp_path, labels, ex
 
 async def test_a_wrong_port_is_an_error_only_after_the_time_for_a_start():
     web = container("web", LABELLED | {HOST: "shop.test"}, exposed=("8000/tcp",), started_at="1970-01-01T00:01:00Z")
-    captured = CapturedContainer(web, workload_of(web), CONTEXT, "", lambda: None)
+    captured = CapturedContainer(web, workload_of(web), CONTEXT, DockerSettings(), lambda: None)
     captured._is_new, captured._listening = False, frozenset({3000})
     assert [len(list(captured.find_problems((), now))) for now in (89, 91)] == [0, 1]
     captured.container = attrs.evolve(web, health="starting")
@@ -285,7 +291,7 @@ async def test_a_wrong_port_is_an_error_only_after_the_time_for_a_start():
 
 async def test_the_sidecar_learns_the_long_polls_of_its_container():
     web = container("web", {**LABELLED, "meshd.dev/long-polls": "/poll"})
-    captured = CapturedContainer(web, workload_of(web), CONTEXT, "", lambda: None)
+    captured = CapturedContainer(web, workload_of(web), CONTEXT, DockerSettings(), lambda: None)
     captured.publish([captured], {})
     assert captured._link._state.long_polls == "/poll"
 
@@ -295,7 +301,7 @@ async def test_a_new_container_lets_callers_wait_only_until_its_port_has_been_op
     monkeypatch.setattr(ClosedPorts, "listening_ports", lambda _self, **_: frozenset(listening))
     monkeypatch.setattr(ClosedPorts, "is_closed", lambda _self, port: port not in listening)
     db = container("db", exposed=("3306/tcp",))
-    captured = CapturedContainer(db, workload_of(db), CONTEXT, "", lambda: None, is_ready=True)
+    captured = CapturedContainer(db, workload_of(db), CONTEXT, DockerSettings(), lambda: None, is_ready=True)
     await captured.scan()
     assert captured.check_port(3306) is Verdict.WAIT
     listening.add(3306)
@@ -304,3 +310,26 @@ async def test_a_new_container_lets_callers_wait_only_until_its_port_has_been_op
     listening.clear()
     await captured.scan()
     assert captured.check_port(3306) is Verdict.REFUSE
+
+
+async def test_a_running_sidecar_gets_each_new_address_of_its_machine_once(monkeypatch):
+    def bind(host):
+        return BoundSocket(Address(host, next(ports)), socket.socket())
+
+    async def restart_agent(address):
+        captured = CapturedContainer(db, workload_of(db), context, DockerSettings(advertise=address), lambda: None)
+        await captured.adopt_or_bind()
+        sent = [each.address for each in captured._link.added_sockets]
+        captured._link.on_ready()
+        return sent, captured.as_peer(db).tunnel_port
+
+    ports, moved, db = iter((15100, 15101)), {}, container("db", started_at="now")
+    monkeypatch.setattr("meshd.capture.docker.proxies.bind_tunnel", bind)
+    labels = {OWNER: "db now user=65523", ORIGINAL_SOURCE_LABEL: "true", TUNNEL_LABEL: "0", ADDRESS_LABEL: ""}
+    engine = AsyncMock(list_containers=AsyncMock(return_value=[{"Id": "1", "State": "running", "Labels": labels}]))
+    context = attrs.evolve(CONTEXT, engine=engine, moved=moved, note_moved=moved.__setitem__)
+    assert await restart_agent("10.0.0.1") == ([Address("10.0.0.1", 15100)], 15100)
+    assert await restart_agent("10.0.0.1") == ([], 15100)
+    assert await restart_agent("") == ([], 0)
+    assert await restart_agent("10.0.0.1") == ([Address("10.0.0.1", 15101)], 15101)
+    assert (moved, engine.remove.called) == ({"1": MachinePort("10.0.0.1", 15101)}, False)
