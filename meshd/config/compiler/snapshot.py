@@ -242,7 +242,7 @@ def _gateway_destinations(mesh: Mesh, scope: ProxyAttributes, flow: MeshDataflow
     static_outbound = flow.call(_compile_own_part, flow.mesh, scope, flow).static_outbound
     assert static_outbound is not None
     half = complete_outbound(mesh, static_outbound, flow)
-    if not scope.tunnel or mesh.tunnels is None:
+    if not scope.tunnel:
         return half
     # They are not in the gateway's own part, so that a moved endpoint does not compile its routes again.
     relayed = compile_tunnel_clusters(ProxyView(mesh, scope, flow, static_outbound.shared_view))
