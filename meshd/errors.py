@@ -48,6 +48,8 @@ class ProblemKind(StrEnum):
     """STRICT refuses a caller without a certificate."""
     DENIED_CALLER = "denied_caller"
     """A policy denies the TCP connections of a caller."""
+    UNREACHABLE = "unreachable"
+    """A proxy gets no TCP connection to an instance. The resource is its address. This has a report of its own."""
     STALLING_ADAPTER = "stalling_adapter"
     """An Adapter blocks the event loop."""
     REPLACED_ADAPTER = "replaced_adapter"

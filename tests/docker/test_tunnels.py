@@ -74,7 +74,7 @@ def test_an_address_for_the_server_cuts_no_connection(server):
     sidecars = server.run(SIDECARS)
     assert "MESHD_ADDRESS" in server.run(f"{MESHD} token create shop 2>&1")
     server.run(f"MESHD_ADDRESS=10.200.0.1 {UP}")
-    server.until(f"{MESHD} proxy-status", r"(?s)(10\.200\.0\.1.*){3}")
+    server.until(f"{MESHD} proxy-status -o json", r'(?s)("10\.200\.0\.1.*){3}')
     assert "meshd join https://10.200.0.1:15012#" in server.run(f"{MESHD} token create shop 2>&1")
     ports = machine_ports(server)
     assert len(ports) == 3

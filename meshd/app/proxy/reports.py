@@ -50,6 +50,8 @@ def report_headers(parts: ProxyParts, agent: AgentStatus, *, uses_envoy: bool) -
         from meshd.app.proxy.ejections import ejection_headers
 
         headers += ejection_headers(ejections, trio.current_time())
+    if diagnostics.failed_connects:
+        headers += _failed_connect_headers(diagnostics.failed_connects)
     if diagnostics.differences:
         from meshd.protocol.messages.reports import DIFFERENCES_HEADER, DifferenceReport
 
@@ -57,6 +59,17 @@ def report_headers(parts: ProxyParts, agent: AgentStatus, *, uses_envoy: bool) -
     if problems := (*_own_problems(parts.engine, agent), *diagnostics.problems):
         headers += _problem_headers(problems)
     return tuple(headers)
+
+
+def _failed_connect_headers(failures: Mapping[str, tuple[str, float]]) -> Iterator[tuple[bytes, bytes]]:
+    from meshd.protocol.messages import reports
+
+    rows = []
+    for address, (cause, failed_at) in failures.items():
+        if (age := int(trio.current_time() - failed_at)) < reports.FAILED_CONNECT_TTL:
+            rows.append(reports.FailedLink(reports.one_line(address), reports.one_line(cause), age))
+    if rows:
+        yield reports.FAILED_CONNECTS_HEADER, write(reports.FailedLinks(tuple(rows[-reports.MAX_FAILED_LINKS :])))
 
 
 def _own_problems(engine: Engine, agent: AgentStatus) -> Iterator[RuntimeProblem]:

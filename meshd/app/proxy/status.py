@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, NamedTuple
 import attrs
 import trio
 
+from meshd.caches import put_newest
 from meshd.errors import ProblemKind, RuntimeProblem
 
 if TYPE_CHECKING:
@@ -22,6 +23,8 @@ if TYPE_CHECKING:
     from meshd.proxy.upstream.endpoint import Ejection
 
 logger = logging.getLogger(__name__)
+
+MAX_FAILED_CONNECTS = 64
 
 Ejections = Mapping[tuple[str, str], "Ejection"]
 """By cluster and address."""
@@ -56,6 +59,8 @@ class Diagnostics:
         """The address for Prometheus, or ``RELAY``; "" if there is none. It is known before any task runs."""
         self.has_private_metrics = False
         """Whether that address refuses clients with public addresses."""
+        self.failed_connects: dict[str, tuple[str, float]] = {}
+        """The cause and the time of the last failure, by the address of an instance."""
         self._problems: dict[tuple[ProblemKind, str, str], RuntimeProblem] = {}
         self._ejections: dict[tuple[str, str], Ejection] = {}
         self._max_ejections = 0
@@ -67,10 +72,20 @@ class Diagnostics:
 
     def set_problem(self, problem: RuntimeProblem) -> None:
         """A problem begins or changes. Without a text, it ends."""
+        if problem.kind is ProblemKind.UNREACHABLE:
+            self._set_failed_connect(problem.resource, problem.text)
+            return
         before = self._problems.pop(problem.key, None)
         if problem.text:
             self._problems[problem.key] = problem
         if self._problems.get(problem.key) != before:
+            self.changes.announce()
+
+    def _set_failed_connect(self, address: str, cause: str) -> None:
+        before = self.failed_connects.pop(address, None)
+        if cause:
+            put_newest(self.failed_connects, address, (cause, trio.current_time()), MAX_FAILED_CONNECTS)
+        if cause or before:
             self.changes.announce()
 
     def ejections(self) -> Ejections:

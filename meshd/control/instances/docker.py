@@ -8,13 +8,14 @@ import attrs
 
 from meshd.config.model.hosts import namespace_of
 from meshd.config.model.mesh import Mesh
-from meshd.control.instances.builds import build_of_labels
+from meshd.control.instances.builds import Build, build_of_labels
 from meshd.control.instances.instance import Crash, Instance, InstanceId, Platform, State
 from meshd.control.instances.sidecars import Proxy, read_sidecar
 from meshd.control.sources.sidecars.workloads import Workload
 from meshd.protocol.messages.builds import BUILD_CREATED, to_label_value
 from meshd.protocol.messages.docker import ContainerCondition, ContainerCrash, ContainerStatus
 from meshd.protocol.messages.problems import PAUSED, ApplicationFault
+from meshd.protocol.messages.proxy import Registration
 from meshd.text import format_count, mask_unprintable
 
 LOG_HINT: Final = "`docker logs NAME` on that machine shows a container's output"
@@ -54,20 +55,23 @@ def read_container(
         instance = read_sidecar(instance_id, proxy, mesh)
         lacks_tunnel = proxy.workload.registration.fault is ApplicationFault.NO_TUNNEL
         hint = instance.hint if instance.state is State.SILENT or lacks_tunnel else LOG_HINT
-        instance = attrs.evolve(instance, title=f"the container {instance.machine}", hint=hint)
+        build = _with_place(instance.build, proxy.workload.registration)
+        instance = attrs.evolve(instance, title=f"the container {instance.machine}", hint=hint, build=build)
     else:
         assert container is not None
         instance = _without_sidecar(container)
-        registration = proxy.workload.registration
-        if registration.ports and registration.ports[0].inbound_port:
-            # A sidecar keeps its labels when its machine gets an address.
-            build = attrs.evolve(instance.build, place=to_label_value(registration.address))
-            instance = attrs.evolve(instance, build=build) if build.id else instance
     if container is None:
         return instance
     is_starting = proxy is not None and proxy.is_starting
     instance = _with_condition(_with_facts(instance, container), container.status, is_starting=is_starting)
     return _with_problems(instance, container.status)
+
+
+def _with_place(build: Build, registration: Registration) -> Build:
+    """A sidecar keeps its labels when its machine gets another address, or loses it."""
+    if not (build.id and registration.ports) or registration.tunnel:
+        return build
+    return attrs.evolve(build, place=to_label_value(registration.address) if registration.ports[0].inbound_port else "")
 
 
 def loopback_reason(status: ContainerStatus) -> str:

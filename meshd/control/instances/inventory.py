@@ -23,6 +23,7 @@ from meshd.control.instances.endpoints import read_endpoints
 from meshd.control.instances.instance import Instance, InstanceId, Platform, State, follow_instance
 from meshd.control.instances.kubernetes import EventsOf, as_last_known, pod_id, read_pod, read_unlisted_pod
 from meshd.control.instances.processes import Demand, read_process
+from meshd.control.instances.reach import failed_connects, unreachable_reason, with_unreachable
 from meshd.control.instances.sidecars import Proxy, silent_proxy
 from meshd.control.instances.starts import StartHistory, record_starts
 from meshd.control.registry.pods import TERMINAL_PHASES, PodIndex, is_injected
@@ -69,6 +70,8 @@ class _Reporter:
     owner: str = ""
     """Its service, or else its workload."""
     has_calls: bool = False
+    served_at: float = -math.inf
+    """trio's clock: when it has last reported a call with mutual TLS."""
 
 
 def _live_pods(documents: Iterable[Document]) -> Iterator[Document]:
@@ -153,6 +156,8 @@ class Inventory:
         reporter.node, reporter.reported_at = node or reporter.node, report.now
         reporter.owner = report.reporter.service or report.reporter.id
         reporter.has_calls |= any(row.way == SERVER or report.reporter.kind == "gateway" for row, _ in report.rows)
+        if any(row.way == SERVER and row.secure for row, _ in report.rows):
+            reporter.served_at = trio.current_time()
         if report.starts is not None:
             self._set_history(reporter, record_starts(reporter.history, report.starts, report.now))
 
@@ -167,7 +172,7 @@ class Inventory:
     def _update(self) -> None:
         now, mesh, statuses = self._wall_clock(), self._mesh(), self._containers()
         nodes, listed = self._nodes, self._nodes.listed_clusters()
-        inputs = (nodes.unsaved, nodes.interruptions, nodes.pods, id(mesh), statuses, listed)
+        inputs = (nodes.unsaved, nodes.interruptions, nodes.failure_reports, nodes.pods, id(mesh), statuses, listed)
         max_age = MAX_SETTLED_AGE if self._is_settled else MAX_AGE
         if inputs == self._read_inputs and 0 <= now - self._read_at < max_age:
             return
@@ -181,10 +186,12 @@ class Inventory:
             has_changed = own != self._sources.get(instance_id) or own.has_any_label(selectors)
             if instance is None or has_changed or not _is_settled(instance):
                 seen = _read(instance_id, own, mesh, now, demand, events=self._pod_events)
+                seen = with_unreachable(seen, own.proxy.unreachable_reason if own.proxy else "")
                 instance = follow_instance(instance, seen, now)
             instances[instance_id] = instance
         self._sources, self._instances = sources, instances
-        self._is_settled = all(map(_is_settled, instances.values()))
+        has_unreachable = any(each.proxy and each.proxy.unreachable_reason for each in sources.values())
+        self._is_settled = not has_unreachable and all(map(_is_settled, instances.values()))
         present = (instance for instance in instances.values() if instance.is_present)
         self._by_service = grouped((host, each) for each in present for host in each.services or (each.workload,))
         crashed = (instance for instance in instances.values() if instance.crashes and not instance.is_present)
@@ -226,6 +233,7 @@ class Inventory:
         """Yield the registered proxies, then the silent ones, then those that have left, the latest first."""
         nodes, trio_time = self._nodes, trio.current_time()
         left, tunnels = dict(self._reporters), nodes.tunnels()
+        failures = failed_connects(nodes, trio_time)
 
         def history_of(key: NodeKey) -> StartHistory:
             reporter = left.pop(key, None)
@@ -237,7 +245,12 @@ class Inventory:
             is_connected = node.key in nodes.remote_connected or not absence_reason(node, trio_time, nodes.limits.ttl)
             is_starting = trio_time < node.start_deadline
             workload = tunnels.with_route(node.workload)
-            yield Proxy(node.key, workload, node.scope, history_of(node.key), is_starting, not is_connected)
+            served_at = left[node.key].served_at if node.key in left else -math.inf
+            reason = unreachable_reason(node, failures, served_at)
+            history = history_of(node.key)
+            yield Proxy(
+                node.key, workload, node.scope, history, is_starting, not is_connected, unreachable_reason=reason
+            )
         for silent in nodes.silent:
             key = NodeKey(silent.spiffe_id, silent.node.name)
             if key not in nodes.remote:

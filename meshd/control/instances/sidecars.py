@@ -40,6 +40,8 @@ class Proxy(NamedTuple):
     """Whether it is not connected, but has time to return."""
     silent: SilentProxy | None = None
     has_left: bool = False
+    unreachable_reason: str = ""
+    """See ``reach.py``."""
 
 
 def silent_proxy(silent: SilentProxy, history: StartHistory) -> Proxy:

@@ -44,6 +44,7 @@ from meshd.net.backoff import Backoff
 from meshd.net.shares import is_share_used
 from meshd.protocol.messages.health import RESTART_PERIOD, Line
 from meshd.protocol.messages.proxy import START_PERIOD, AbsentNode, NodeStatus, PollStatus, Registration
+from meshd.protocol.messages.reports import FailedLinks
 from meshd.protocol.snapshot.formats import FORMAT
 from meshd.protocol.snapshot.tunnels import MAX_TUNNELS
 from meshd.units import MIB, SECONDS
@@ -135,6 +136,8 @@ class Nodes:
         """The proxies that were behind or not connected at the last ``find_lagging``, with their versions."""
         self.interruptions = 0
         """Counts the polls that their clients have interrupted."""
+        self.failure_reports = 0
+        """Counts the changes of ``Node.failed_connects``."""
         self._deadline_moved = trio.Event()
         self._expired = 0
         self.is_from_backup = False
@@ -398,6 +401,7 @@ class Nodes:
         elif not node.last_seen:
             # The control plane has restarted. Only the next poll shows the configuration of this proxy.
             node.start_deadline = now + RESTART_PERIOD
+        self._note_return(node)
         node.deadline = now + self.limits.ttl
         node.last_seen, node.lost_at = self._wall_clock(), 0.0
         if node.status is None or node.next_poll_due < math.inf:
@@ -472,8 +476,18 @@ class Nodes:
         if node.status is not None and node.status.applied != status.applied:
             node.missed_since = math.inf
         node.status = status
+        self._note_return(node)
         node.last_seen, node.lost_at, node.next_poll_due = self._wall_clock(), 0.0, math.inf
         node.deadline = max(node.deadline, trio.current_time() + self.limits.ttl)
+
+    def _note_return(self, node: Node) -> None:
+        if absence_reason(node, trio.current_time(), self.limits.ttl):
+            node.connected_since = trio.current_time()
+
+    def set_failed_connects(self, node: Node, failed: FailedLinks) -> None:
+        """Record the instances to which a proxy cannot connect."""
+        self.failure_reports += failed != node.failed_connects
+        node.failed_connects = failed
 
     def expect_poll(self, node: Node) -> None:
         """A poll was answered, or the proxy has registered: a running proxy soon sends the next poll."""

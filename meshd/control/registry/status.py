@@ -140,6 +140,10 @@ class Node:
     """trio's clock: the time of its last report."""
     failed_links: FailedLinks = FailedLinks()
     """The other control planes that it cannot use, from its last registration."""
+    failed_connects: FailedLinks = attrs.field(default=FailedLinks(), kw_only=True)
+    """The instances to which it cannot connect, from its last report."""
+    connected_since: float = attrs.field(default=-math.inf, kw_only=True)
+    """trio's clock: its first request after its start, or after it was not connected."""
     registered_at: float = 0.0
     """trio's clock: the time of that registration."""
     connection: str = ""
@@ -158,6 +162,11 @@ class Node:
     def full_name(self) -> str:
         """Its name for operators: ``NAME.NAMESPACE``."""
         return f"{self.key.name}.{self.workload.namespace}"
+
+    @property
+    def source_host(self) -> str:
+        """The address from which it connects; "" on the control plane's machine, or if that is unknown."""
+        return self.connection.rpartition(":")[0] if self.via else ""
 
     @property
     def origin(self) -> str:

@@ -155,6 +155,10 @@ class DifferenceReport:
 UNREACHABLE_HEADER: Final = b"meshd-unreachable"
 """On registrations: ``FailedLinks`` as JSON in ASCII; absent when there are none."""
 MAX_FAILED_LINKS: Final = 8
+FAILED_CONNECTS_HEADER: Final = b"meshd-failed-connects"
+"""The same for the instances to which a proxy cannot connect, with the seconds since its last attempt."""
+FAILED_CONNECT_TTL: Final = 120.0
+"""Seconds for which such an attempt counts."""
 
 
 @attrs.frozen

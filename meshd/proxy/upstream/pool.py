@@ -55,6 +55,7 @@ from meshd.proxy.upstream.hosts import Members
 from meshd.proxy.upstream.pacing import INITIAL_HANDSHAKES, HandshakeLimit
 from meshd.proxy.upstream.remote import GatewayDialer
 from meshd.proxy.upstream.tunnel import open_tunnel
+from meshd.proxy.upstream.unreachable import MIN_WAIT, UnreachableInstances, is_remote_error
 
 if TYPE_CHECKING:
     from meshd.proxy.upstream.reuse import TcpPool
@@ -118,6 +119,7 @@ class Connector:
         self._checking = False
         self._rng = deps.rng
         self._gateways: GatewayDialer | None = None
+        self._unreachable = UnreachableInstances(deps.report_problem)
 
     def watch(self, pooled: PooledConnection, drop_free: Callable[[], None]) -> None:
         """Monitor a connection until it is removed from ``pooled``."""
@@ -242,11 +244,21 @@ class Connector:
         return await self._gateways.connect(network, dial, cluster.limits.connect_timeout)
 
     async def _dial_address(self, cluster: Cluster, host: Host, alpn: tuple[str, ...], address: Address) -> Connection:
+        endpoint, started = host.endpoint, trio.current_time()
+        is_instance = endpoint.mtls and endpoint.via is None
         try:
             connection = await self._connect_tcp(host, address, host.source or cluster.source_address)
+        except trio.Cancelled:
+            if is_instance and trio.current_time() - started >= min(MIN_WAIT, cluster.limits.connect_timeout / 2):
+                self._unreachable.note_failure(endpoint.name, "no response", trio.current_time())
+            raise
         except (ConnectionLost, OSError) as error:
+            if is_instance and is_remote_error(error):
+                self._unreachable.note_failure(endpoint.name, str(error), trio.current_time())
             failure = connect_error(error, address, is_application=cluster.name.startswith(INBOUND))
             raise with_cause(failure, error) from error
+        if is_instance:
+            self._unreachable.note_success(endpoint.name)
         if isinstance(connection, SocketConnection) and any(cluster.keepalive):
             connection.keep_alive(*cluster.keepalive)
         try:

@@ -11,6 +11,7 @@ from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.model.discovery.tunnels import TUNNEL_ROUTE
 from meshd.config.model.mesh import Mesh
 from meshd.control.graph.builder import CallReports
+from meshd.control.health.services import check_east_west_gateways
 from meshd.control.instances.instance import State
 from meshd.control.registry import proxies
 from meshd.control.registry.proxies import NodeFile, TooManyNodes
@@ -50,9 +51,12 @@ def gateway(nodes, *open_for, namespace="istio-system", address="10.0.0.1", **fi
     return nodes.register(key, Workload(namespace, "edge", address, registration), DOMAIN, 7.0)
 
 
+def mesh_of(nodes, text):
+    return Mesh.of((*workloads.documents(nodes.endpoints), *tunnel_documents(nodes.endpoints), *documents(text)))
+
+
 def snapshot(nodes, node, text="", flow=None):
-    generated = (*workloads.documents(nodes.endpoints), *tunnel_documents(nodes.endpoints))
-    return compile_snapshot(Mesh.of((*generated, *documents(text))), node.scope, flow)
+    return compile_snapshot(mesh_of(nodes, text), node.scope, flow)
 
 
 def db(nodes):
@@ -145,6 +149,24 @@ async def test_the_containers_of_one_machine_call_each_other_directly(nodes):
     # A container without a tunnel is the last choice only for its own machine.
     gateway(nodes)
     assert [each.host for each in endpoints(snapshot(nodes, first), REVIEWS)] == ["172.18.0.2"]
+
+
+@pytest.mark.parametrize(
+    ("kind", "spec", "is_blocked"),
+    [
+        ("PeerAuthentication", "{mtls: {mode: DISABLE}}", True),
+        ("PeerAuthentication", "{mtls: {mode: STRICT}}", False),
+        ("DestinationRule", "{host: reviews, trafficPolicy: {tls: {mode: DISABLE}}}", True),
+        ("DestinationRule", "{host: reviews, trafficPolicy: {tls: {mode: ISTIO_MUTUAL, sni: a.test}}}", True),
+        ("DestinationRule", "{host: reviews, trafficPolicy: {tls: {mode: ISTIO_MUTUAL}}}", False),
+        ("DestinationRule", "{host: db, trafficPolicy: {tls: {mode: DISABLE}}}", False),
+    ],
+)
+async def test_check_names_the_settings_that_cannot_pass_a_tunnel(nodes, kind, spec, is_blocked):
+    gateway(nodes, register(nodes, **AT_HOME))
+    db(nodes)
+    lines = check_east_west_gateways(mesh_of(nodes, resource(kind, "rule", spec)))
+    assert [line.details for line in lines] == [(HOST,)] * is_blocked
 
 
 async def test_other_proxies_keep_their_snapshots(nodes):

@@ -55,6 +55,7 @@ from meshd.protocol.messages.proxy import (
 from meshd.protocol.messages.reports import (
     DIFFERENCES_HEADER,
     EJECTED_HEADER,
+    FAILED_CONNECTS_HEADER,
     NO_EJECTIONS,
     PROBLEMS_HEADER,
     REFUSED_CALLERS_HEADER,
@@ -415,6 +416,7 @@ class ProxyApi:
         node.differences = read_report(headers, DIFFERENCES_HEADER, DifferenceReport())
         node.record_certificates(certificates, trio.current_time())
         node.ejections, node.reported_at = ejections, trio.current_time()
+        self._nodes.set_failed_connects(node, read_report(headers, FAILED_CONNECTS_HEADER, FailedLinks()))
         node.has_open_application = headers.get(OPEN_APPLICATION_HEADER) == b"1"
         node.link_problem = _header_line(headers, LINK_PROBLEM_HEADER)
         node.recording_problem = _header_line(headers, RECORDING_PROBLEM_HEADER)
