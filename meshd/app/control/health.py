@@ -24,6 +24,7 @@ from meshd.app.control.settings import ControlSettings
 from meshd.app.control.startup import Startup
 from meshd.app.control.state import OpenState
 from meshd.app.control.store_url import etcd_client, etcd_of, is_etcd
+from meshd.app.control.tunnels import check_tunnels
 from meshd.app.control.watchers import Watchers
 from meshd.app.process.resources import resident_bytes
 from meshd.app.process.runtime import ProcessDependencies
@@ -90,6 +91,7 @@ def open_health(
         incidents=watchers.incidents,
         warnings=_console_warnings(settings, deps, console),
         exposure=partial(check_exposure, state.publisher, registry.nodes),
+        blocked_tunnels=check_tunnels,
         missing_roles=None if access is None else partial(access.check, state.publisher),
         vault=None if state.vault is None else state.vault.probe,
         replica=state.replica,

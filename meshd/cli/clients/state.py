@@ -24,7 +24,6 @@ from meshd.cli.clients.meshes import (
     runs_as_service_user,
 )
 from meshd.cli.clock import wall_clock
-from meshd.cli.options.state import PUBLISHED_ADDRESS, UNKNOWN_HOST
 from meshd.control import discovery
 from meshd.control.audit import AuditLog
 from meshd.control.replicas import receipts
@@ -42,6 +41,10 @@ REPLICATION_TIMEOUT = 15.0
 POLL_INTERVAL = 0.02
 OWNER = "owner"
 """The name of the state directory's user, in the audit log and in the API (``control/api/operator/credentials.py``)."""
+
+PUBLISHED_ADDRESS = "MESHD_PUBLISHED_ADDRESS"
+"""The variable with the address at which Docker publishes a control plane. Its container has another one."""
+UNKNOWN_HOST = "HOST"
 
 
 @contextmanager

@@ -4,17 +4,13 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
-from typing import Annotated, Final
+from typing import Annotated
 
 import typer
 
 from meshd.cli.options import parsers
 from meshd.cli.output import print_message
 from meshd.net.address import Address, is_loopback
-
-PUBLISHED_ADDRESS: Final = "MESHD_PUBLISHED_ADDRESS"
-"""The variable with the address at which Docker publishes a control plane. Its container has another one."""
-UNKNOWN_HOST: Final = "HOST"
 
 StateOption = Annotated[
     Path | None,
@@ -50,6 +46,8 @@ def is_local(url: str) -> bool:
 
 def warn_if_local(url: str) -> None:
     """Say why other machines cannot use a URL."""
+    from meshd.cli.clients.state import PUBLISHED_ADDRESS, UNKNOWN_HOST
+
     if url.startswith(f"https://{UNKNOWN_HOST}:"):
         hint = f"replace {UNKNOWN_HOST} with an address of the control plane's machine"
         if is_loopback(os.environ.get(PUBLISHED_ADDRESS, "")):

@@ -136,6 +136,7 @@ class Health:
     """About the settings, only for operators."""
     exposure: Callable[[Sequence[Node]], Iterable[Line]]
     """Returns the ways to these sidecars that lead around a gateway's protection."""
+    blocked_tunnels: Callable[[Mesh], Iterable[Line]]
     missing_roles: Callable[[Sequence[Node]], Iterable[Line]] | None
     """Returns the proxies among these to which Kubernetes RBAC denies a key."""
     vault: Callable[[], Awaitable[Exception | None]] | None
@@ -240,6 +241,7 @@ class Health:
             *label(Check.REQUESTS, self._check_traffic(targets, entries)),
             *label(Check.ROLLOUTS, check_rollouts(self.rollouts())),
             *label(Check.PROXIES, check_east_west_gateways(settled_mesh) if settled_mesh else ()),
+            *label(Check.PROXIES, self.blocked_tunnels(settled_mesh) if settled_mesh else ()),
         )
         covered = [FindingRow(**finding.to_json()) for finding in self._covered_findings()]
         return HealthResponse(

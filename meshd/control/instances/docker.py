@@ -53,8 +53,8 @@ def read_container(
     """Return the instance of a container, a proxy, or both."""
     if proxy is not None:
         instance = read_sidecar(instance_id, proxy, mesh)
-        lacks_tunnel = proxy.workload.registration.fault is ApplicationFault.NO_TUNNEL
-        hint = instance.hint if instance.state is State.SILENT or lacks_tunnel else LOG_HINT
+        is_cut_off = proxy.unreachable_reason or proxy.workload.registration.fault is ApplicationFault.NO_TUNNEL
+        hint = instance.hint if instance.state is State.SILENT or is_cut_off else LOG_HINT
         build = _with_place(instance.build, proxy.workload.registration)
         instance = attrs.evolve(instance, title=f"the container {instance.machine}", hint=hint, build=build)
     else:

@@ -23,7 +23,7 @@ from meshd.control.instances.endpoints import read_endpoints
 from meshd.control.instances.instance import Instance, InstanceId, Platform, State, follow_instance
 from meshd.control.instances.kubernetes import EventsOf, as_last_known, pod_id, read_pod, read_unlisted_pod
 from meshd.control.instances.processes import Demand, read_process
-from meshd.control.instances.reach import failed_connects, unreachable_reason, with_unreachable
+from meshd.control.instances.reach import failed_connects, unreachable_reason
 from meshd.control.instances.sidecars import Proxy, silent_proxy
 from meshd.control.instances.starts import StartHistory, record_starts
 from meshd.control.registry.pods import TERMINAL_PHASES, PodIndex, is_injected
@@ -186,12 +186,10 @@ class Inventory:
             has_changed = own != self._sources.get(instance_id) or own.has_any_label(selectors)
             if instance is None or has_changed or not _is_settled(instance):
                 seen = _read(instance_id, own, mesh, now, demand, events=self._pod_events)
-                seen = with_unreachable(seen, own.proxy.unreachable_reason if own.proxy else "")
                 instance = follow_instance(instance, seen, now)
             instances[instance_id] = instance
         self._sources, self._instances = sources, instances
-        has_unreachable = any(each.proxy and each.proxy.unreachable_reason for each in sources.values())
-        self._is_settled = not has_unreachable and all(map(_is_settled, instances.values()))
+        self._is_settled = all(map(_is_settled, instances.values()))
         present = (instance for instance in instances.values() if instance.is_present)
         self._by_service = grouped((host, each) for each in present for host in each.services or (each.workload,))
         crashed = (instance for instance in instances.values() if instance.crashes and not instance.is_present)

@@ -8,9 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
-import attrs
-
-from meshd.control.instances.instance import Instance, State, address_text
+from meshd.control.instances.instance import address_text
 from meshd.control.registry.status import Node
 from meshd.grouping import grouped
 from meshd.protocol.messages.reports import FAILED_CONNECT_TTL
@@ -19,7 +17,7 @@ SETTLING_TIME: Final = 5.0
 """An attempt that fails so soon after the return of a proxy may have begun before it."""
 QUIET_TIME: Final = 60.0
 """An instance that has served a call so shortly before a failure, or after it, has callers that reach it."""
-HINT: Final = (
+UNREACHABLE_HINT: Final = (
     "if its machine is behind NAT, start its sidecar with --tunnel (in Compose: MESHD_TUNNEL=true); "
     "otherwise open this port in the firewall, or correct --advertise (MESHD_ADDRESS)"
 )
@@ -45,7 +43,7 @@ def failed_connects(callers: Iterable[Node], now: float) -> Mapping[str, Sequenc
 
 def unreachable_reason(node: Node, failures: Mapping[str, Sequence[FailedConnect]], served_at: float) -> str:
     """Return why no caller reaches a proxy, or "". ``served_at``: when it has last reported a call of the mesh."""
-    if not failures:
+    if not failures or node.pod is not None:
         return ""
     since = max(node.connected_since + SETTLING_TIME, served_at + QUIET_TIME)
     for address in (address_text(*each.place) for each in node.workload.by_port()):
@@ -54,10 +52,3 @@ def unreachable_reason(node: Node, failures: Mapping[str, Sequence[FailedConnect
             if failure.at > since and failure.caller.source_host != node.source_host:
                 return f"no caller can connect to {address} (from {failure.caller.full_name}: {failure.cause})"
     return ""
-
-
-def with_unreachable(instance: Instance, reason: str) -> Instance:
-    """Return the instance as its callers see it. Another fault explains their failures better."""
-    if not reason or instance.state is not State.SERVING or instance.is_pod:
-        return instance
-    return attrs.evolve(instance, state=State.FAILED, reason=reason, hint=HINT, is_unhealthy=True)

@@ -13,6 +13,7 @@ from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes, peer_of
 from meshd.control.instances.builds import build_of_labels
 from meshd.control.instances.instance import Instance, InstanceId, State, address_text, clock_text
+from meshd.control.instances.reach import UNREACHABLE_HINT
 from meshd.control.instances.starts import StartHistory
 from meshd.control.registry.silent import SilentProxy
 from meshd.control.registry.status import NodeKey
@@ -134,4 +135,6 @@ def _with_state(instance: Instance, proxy: Proxy) -> Instance:
         return attrs.evolve(instance, state=State.UNKNOWN, reason="its proxy is not connected")
     if registration.fault in HARMLESS_FAULTS:
         return attrs.evolve(instance, state=State.RUNNING, reason=registration.problem)
+    if reason := proxy.unreachable_reason:
+        return attrs.evolve(instance, state=State.FAILED, reason=reason, hint=UNREACHABLE_HINT, is_unhealthy=True)
     return instance

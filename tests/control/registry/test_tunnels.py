@@ -6,12 +6,12 @@ import attrs
 import pytest
 import trio
 
+from meshd.app.control.tunnels import check_tunnels
 from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.model.discovery.tunnels import TUNNEL_ROUTE
 from meshd.config.model.mesh import Mesh
 from meshd.control.graph.builder import CallReports
-from meshd.control.health.services import check_east_west_gateways
 from meshd.control.instances.instance import State
 from meshd.control.registry import proxies
 from meshd.control.registry.proxies import NodeFile, TooManyNodes
@@ -165,7 +165,7 @@ async def test_the_containers_of_one_machine_call_each_other_directly(nodes):
 async def test_check_names_the_settings_that_cannot_pass_a_tunnel(nodes, kind, spec, is_blocked):
     gateway(nodes, register(nodes, **AT_HOME))
     db(nodes)
-    lines = check_east_west_gateways(mesh_of(nodes, resource(kind, "rule", spec)))
+    lines = check_tunnels(mesh_of(nodes, resource(kind, "rule", spec)))
     assert [line.details for line in lines] == [(HOST,)] * is_blocked
 
 
