@@ -114,6 +114,7 @@ class Agent:
         """For each registration and poll, if the certificate alone does not entitle the proxy to them."""
         self._registration = config.registration
         self._is_starting = False
+        self._present_connections = trio.CancelScope()
         self._ignored_reason = ""
         self._cut_off_reason = ""
         """Why the configuration cannot be updated, although a control plane runs."""
@@ -213,7 +214,8 @@ class Agent:
                         for registrar, channel in registrations:
                             address_nursery.start_soon(run_job, registrar.run, channel)
                         address_nursery.start_soon(run_job, self._poll, polls, fetch_page)
-                        await self._wait_new_address()
+                        with trio.CancelScope() as self._present_connections:
+                            await self._wait_new_address()
                         address_nursery.cancel_scope.cancel()
                     for _, channel in registrations:
                         channel.close()
@@ -243,6 +245,10 @@ class Agent:
                 address = own_address()
         log.info("this machine has a new address", extra={"address": address, "before": before})
         self._registration = attrs.evolve(self._registration, address=address)
+
+    def reconnect(self) -> None:
+        """Register and poll on new connections now, because the network has been interrupted."""
+        self._present_connections.cancel()
 
     def set_health(self, healthy: bool, problem: str = "", fault: ApplicationFault | None = None) -> None:  # noqa: FBT001
         """Report whether the application may receive requests, and its problem, if there is one."""

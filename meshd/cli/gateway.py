@@ -222,8 +222,6 @@ def gateway(
     is_standalone = bool(config or publish_flags.publish)
     if not is_standalone and (mesh_config or mesh_networks):
         raise typer.BadParameter("this needs --config: a control plane has its own", param_hint="--mesh-config")
-    if tunnels is not None and (publish_flags.publish or not all(map(is_empty_directory, config or ()))):
-        raise typer.BadParameter("this needs a control plane: omit --config and --publish", param_hint="--tunnels")
     acme = acme_flags.settings()
     if acme is not None and not is_standalone:
         raise typer.BadParameter("this needs --config or --publish", param_hint="--acme")
@@ -255,6 +253,8 @@ def _run(settings: GatewaySettings) -> None:
     from meshd.app.proxy.gateway import empty_directories, run
 
     has_files = settings.is_standalone and not empty_directories(settings)
+    if has_files and settings.tunnels is not None:
+        raise typer.BadParameter("this needs a control plane: omit --config and --publish", param_hint="--tunnels")
     run(settings if has_files else with_project_mesh(settings))
 
 

@@ -44,6 +44,7 @@ from meshd.testing.responses import Answer, Fields
 from meshd.testing.workloads import Gateway, Machines, Outsider, Service, Workload, WorkloadSpec
 from meshd.units import HOURS
 
+TUNNEL_REPORT_DELAY = 0.2
 REGISTRATION_DELAY = 0.03
 """Seconds until a registration is part of the configuration (``control/registry/proxies.py`` waits 0.02)."""
 POLL_INTERVAL = 0.01
@@ -118,6 +119,7 @@ class Mesh:
         self.gateways: list[Gateway] = []
         self._joining: list[ProxyProcess] = []
         self._unsettled = False
+        self._registration_delay = REGISTRATION_DELAY
         self._file_names = (f"applied-{number}.yaml" for number in count(1))
         self._calls = PendingCalls()
         self.store = MemoryStore(self.wall_clock, without_certificate=None)
@@ -208,7 +210,7 @@ class Mesh:
                 # Several calls can wait for the same proxy.
                 self._joining.remove(joining)
         with trio.move_on_after(timeout):
-            await trio.sleep(REGISTRATION_DELAY)
+            await trio.sleep(self._registration_delay)
             while self.control.unsettled(self.proxies):  # noqa: ASYNC110 - looking costs nothing on virtual time
                 await trio.sleep(POLL_INTERVAL)
             self._unsettled = False
@@ -346,6 +348,9 @@ class Mesh:
         node = f"{name}-{len(self.gateways) + 1}"
         workload = Account(namespace, account or name, name, sorted_labels)
         gateway = self._machines.gateway(workload, node, ports or {}, self.control, tunnels=tunnels)
+        if tunnels:
+            # Callers learn of an open tunnel only after its gateway has reported it.
+            self._registration_delay = REGISTRATION_DELAY + TUNNEL_REPORT_DELAY
         self.gateways.append(gateway)
         self._joining.append(gateway.proxy)
         self._unsettled = True

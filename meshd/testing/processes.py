@@ -97,7 +97,11 @@ class ProxyProcess(Process[ProxyProgram[Role]]):
             return f"it is not running: {self.failure}" if self.failure else "it is not running"
         if not self.program.started:
             return "it is still starting"
-        return self._proxy.source.waiting_for() or self.engine.ready.reason
+        return (
+            self._proxy.source.waiting_for()
+            or self.engine.ready.reason
+            or self._proxy.parts.status.instance.tunnel_problem
+        )
 
     async def ready(self, timeout: float = 60.0) -> None:  # noqa: ASYNC109 - virtual seconds, said in the message
         """Wait until it can serve requests.

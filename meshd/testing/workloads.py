@@ -27,6 +27,7 @@ from meshd.net.abc import Connection
 from meshd.net.address import Address
 from meshd.net.memory import MemoryMachine, MemoryNetwork, StaticResolver
 from meshd.net.timers import Timers
+from meshd.protocol.snapshot.tunnels import tunnel_host
 from meshd.telemetry.observers import Observer
 from meshd.testing.apps import AppEnvironment, FakeApp, Received, Script, as_bytes
 from meshd.testing.authority import WebAuthority
@@ -347,6 +348,15 @@ def bind_of(text: str, port: int) -> ServiceBind:
     return ServiceBind(host, int(number), Address(LOOPBACK, port))
 
 
+def _tunnel_host(workload: Workload) -> str:
+    """The address that a workload would have with a tunnel; "" unless its sidecar runs."""
+    sidecar = workload.sidecar
+    if sidecar is None or not sidecar.running or sidecar.identity is None:
+        return ""
+    *_, namespace, _, account = sidecar.identity.spiffe_id.split("/")
+    return tunnel_host(namespace, account, sidecar.status.node)
+
+
 class Machines:
     """All machines. Created by the mesh."""
 
@@ -490,7 +500,10 @@ class Machines:
         return ip, self.network.machine(ip)
 
     def _name_of(self, endpoint: str) -> tuple[str, str]:
-        workload = self._by_ip.get(Address.parse(endpoint).host)
+        host = Address.parse(endpoint).host.partition("%")[0]
+        workload = self._by_ip.get(host) or next(
+            (each for each in self._by_ip.values() if _tunnel_host(each[0]) == host), None
+        )
         return (workload[0].name, workload[1]) if workload is not None else ("", "")
 
     def _busy(self) -> str:

@@ -93,7 +93,8 @@ class GatewayRole:
         """
         self.settings = settings
         self.reserved = reserve_gateway_ports(settings, deps)
-        self.tunnels = _create_tunnels(settings, deps)
+        self.tunnels: GatewayTunnels | None = None
+        """Created with the source, whose registration needs its port."""
         self._listen_ports = listen_ports(self.reserved, deps) if public_ports is None else public_ports
         self.node = _node(settings, deps.hostname)
         self.state = proxy_state("gateway", settings, self.node, os.environ)
@@ -113,8 +114,10 @@ class GatewayRole:
     def create_source(self, parts: ProxyParts) -> SnapshotSource:
         settings = self.settings
         deps = parts.deps
-        if self.tunnels is not None:
-            self.tunnels.attach(parts)
+        if settings.tunnels is not None:
+            from meshd.app.proxy.tunnels import GatewayTunnels
+
+            self.tunnels = GatewayTunnels(settings, parts)
         if settings.is_standalone:
             return self._from_files(parts)
         access = discovery.find_control(settings.control, os.environ, deps.wall_clock)
@@ -202,7 +205,7 @@ class GatewayRole:
     def create_jobs(self, parts: ProxyParts) -> list[Job]:
         jobs: list[Job] = [partial(self._local_clients.follow, parts.applier.apply)]
         if self.tunnels is not None:
-            jobs.append(partial(self.tunnels.run, parts))
+            jobs.append(self.tunnels.run)
         return jobs
 
     def adapt(self, snapshot: Snapshot) -> Snapshot:
@@ -244,14 +247,6 @@ class GatewayRole:
         from meshd.config.documents.publish import site_url
 
         return {"sites": ",".join(site_url(site, self._listen_ports) for site in self.settings.sites)}
-
-
-def _create_tunnels(settings: GatewaySettings, deps: ProcessDependencies) -> GatewayTunnels | None:
-    if settings.tunnels is None:
-        return None
-    from meshd.app.proxy.tunnels import GatewayTunnels
-
-    return GatewayTunnels(settings, deps)
 
 
 def _node(settings: GatewaySettings, hostname: str) -> str:

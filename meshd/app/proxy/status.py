@@ -158,8 +158,15 @@ class Instance:
         """Whether the predecessor of an east-west gateway has closed its port."""
         self.tunnel_problem = ""
         """Why a sidecar with ``--tunnel`` has no tunnel now."""
+        self.interruptions = 0
+        """How often the network has returned after an interruption. Only a tunnel notices this."""
         self.open_tunnels: tuple[str, ...] | None = ()
         """See ``Registration.open_tunnels``."""
+
+    def note_interruption(self) -> None:
+        """The connections to the control plane may be dead too, and the registration may have expired."""
+        self.interruptions += 1
+        self.changes.announce()
 
     def set_open_tunnels(self, hosts: tuple[str, ...] | None) -> None:
         """The tunnels of a gateway may have changed."""

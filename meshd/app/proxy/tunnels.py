@@ -9,7 +9,7 @@ from typing import Final
 import attrs
 import trio
 
-from meshd.app.process.runtime import ProcessDependencies, listen
+from meshd.app.process.runtime import listen
 from meshd.app.proxy.inbound import LOOPBACK
 from meshd.app.proxy.parts import ProxyParts
 from meshd.app.proxy.route import find_route
@@ -43,7 +43,7 @@ class SidecarTunnels:
 
     def __init__(self, settings: SidecarSettings, network: Network, instance: Instance) -> None:
         self._settings = settings
-        self.client = TunnelClient(network, self._find_destination)
+        self.client = TunnelClient(network, self._find_destination, instance.note_interruption)
         self._has_snapshot = False
         instance.tunnel_problem = NOT_OPEN
 
@@ -93,8 +93,8 @@ class SidecarTunnels:
 class GatewayTunnels:
     """The ``Tunnels`` of a gateway."""
 
-    def __init__(self, settings: GatewaySettings, deps: ProcessDependencies) -> None:
-        """Bind the port.
+    def __init__(self, settings: GatewaySettings, parts: ProxyParts) -> None:
+        """Bind the port. It belongs to this process, and not to its workers or its Envoy.
 
         Raises:
             StartError: it is not available.
@@ -102,17 +102,11 @@ class GatewayTunnels:
         assert settings.tunnels is not None
         self._public_host = settings.tunnels.host
         self._advertise = settings.advertise
-        listener = listen(deps, ListenAddress(Address("", settings.tunnels.port), explicit=True), "tunnels")
-        assert listener is not None, "this port cannot be switched off"
-        self._listener = listener
-        self._changed = trio.Event()
-        self._server: TunnelServer | None = None
-        self._parts: ProxyParts | None = None
-
-    def attach(self, parts: ProxyParts) -> None:
-        """The other parts exist now, and no snapshot has arrived yet."""
         self._parts = parts
-        self._server = TunnelServer(self._listener, parts.deps.network, parts.engine, lambda: self._changed.set())  # noqa: PLW0108 - the event changes
+        listener = listen(parts.deps, ListenAddress(Address("", settings.tunnels.port), explicit=True), "tunnels")
+        assert listener is not None, "this port cannot be switched off"
+        self._port = listener.address.port
+        self._server = TunnelServer(listener, parts.deps.network, parts.engine)
         if parts.deps.resources.has_predecessor:
             parts.status.instance.set_open_tunnels(None)
 
@@ -123,12 +117,10 @@ class GatewayTunnels:
             address=self._advertise or find_route(access).first_source,
             anywhere=not self._advertise,
             tunnel_host=self._public_host,
-            tunnel_port=self._listener.address.port,
+            tunnel_port=self._port,
         )
 
     def adopt(self, snapshot: Snapshot) -> None:
-        assert self._server is not None
-        assert self._parts is not None
         self._server.adopt(snapshot)
         problem = RuntimeProblem(ProblemKind.TUNNEL, "--tunnels", NOT_ACCEPTED if snapshot.tunnels is None else "")
         diagnostics = self._parts.status.diagnostics
@@ -136,8 +128,8 @@ class GatewayTunnels:
             logger.warning("--tunnels: %s", problem.text)
         diagnostics.set_problem(problem)
 
-    async def run(self, parts: ProxyParts) -> None:
-        assert self._server is not None
+    async def run(self) -> None:
+        parts = self._parts
         await parts.status.accepts_traffic.wait()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(run_job, self._server.run)
@@ -145,11 +137,10 @@ class GatewayTunnels:
                 # Callers keep the instances of the predecessor, whose tunnels are moving here.
                 await trio.sleep(RETURN_TIME)
             while True:
-                self._changed = trio.Event()
+                changed = self._server.changed
                 parts.status.instance.set_open_tunnels(self._server.open_tunnels())
                 await trio.sleep(REPORT_INTERVAL)
-                await self._changed.wait()
+                await changed.wait()
 
     async def drain(self, seconds: float) -> None:
-        assert self._server is not None
         await self._server.drain(seconds)

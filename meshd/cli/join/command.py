@@ -77,6 +77,9 @@ def join(
             "--start", help="Start the proxy as --upstream does, for a gateway or a service that only sends requests."
         ),
     ] = False,
+    tunnel: Annotated[
+        bool, typer.Option("--tunnel", help="Start the sidecar with --tunnel, because this machine is behind NAT.")
+    ] = False,
     timeout: Annotated[
         float,
         parsers.duration_option(
@@ -107,6 +110,9 @@ def join(
         )
     if pin and ca_hash:
         raise typer.BadParameter("the URL already has a hash", param_hint="--ca-hash")
+    if tunnel and not (start or upstream is not None):
+        message = "this needs --upstream or --start. Otherwise, give it to `meshd sidecar`"
+        raise typer.BadParameter(message, param_hint="--tunnel")
     text = sys.stdin.read(4096).strip() if token == "-" else token  # noqa: S105 - no password, a dash
     access = shared.ControlFlags(parsers.control_urls(urls), text, None, trust_bundle, pin or ca_hash).access()
     user = _find_user_of_units() if start or upstream is not None else None
@@ -115,7 +121,7 @@ def join(
     spiffe_id = SpiffeId.parse(identity.spiffe_id)
     if user is not None:
         print_message(f"joined {access.url} as {spiffe_id.namespace}/{spiffe_id.service_account}")
-        _start_proxy(user, spiffe_id.namespace, spiffe_id.service_account, upstream, timeout)
+        _start_proxy(user, spiffe_id.namespace, spiffe_id.service_account, upstream, timeout, tunnel=tunnel)
         return
     print_message(
         f"joined {access.url} as {spiffe_id.namespace}/{spiffe_id.service_account}; start the proxy of a service before "
@@ -138,19 +144,21 @@ def _find_user_of_units() -> ServiceUser:
     return user
 
 
-def _start_proxy(user: ServiceUser, namespace: str, account: str, upstream: Address | None, timeout: float) -> None:
+def _start_proxy(
+    user: ServiceUser, namespace: str, account: str, upstream: Address | None, timeout: float, *, tunnel: bool
+) -> None:
     from meshd.cli.clients.runner import run_async
     from meshd.cli.join import units
 
     if upstream is None and is_gateway(namespace, account):
         name, pid, usage = units.GATEWAY_UNITS[-1], units.start_gateway(), ""
     else:
-        unit, pid = units.start_sidecar(namespace, account, upstream)
+        unit, pid = units.start_sidecar(namespace, account, upstream, tunnel=tunnel)
         name, usage = (
             unit.name,
             f". It calls others with http_proxy=http://127.0.0.1:{units.OUTBOUND_PORT + unit.offset}",
         )
-        if upstream is not None:
+        if upstream is not None and not tunnel:
             usage += f", and other machines must reach port {units.INBOUND_PORT + unit.offset}"
     print_message(f"started {name}, which also starts at boot")
     with acting_as(user):

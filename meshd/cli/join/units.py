@@ -33,6 +33,7 @@ OTHER_PORTS: Final = (15000, 15021, 15090)
 OFFSET_STEP: Final = 1000
 POLL_INTERVAL: Final = 0.25 * SECONDS
 _OFFSET: Final = "MESHD_SIDECAR_PORT_OFFSET"
+_TUNNEL: Final = "MESHD_SIDECAR_TUNNEL"
 
 
 @attrs.frozen
@@ -59,7 +60,13 @@ def _offset_of(settings: str) -> int:
 
 
 def plan_sidecar(
-    namespace: str, account: str, upstream: Address | None, existing: Mapping[str, str], is_used: Callable[[int], bool]
+    namespace: str,
+    account: str,
+    upstream: Address | None,
+    existing: Mapping[str, str],
+    is_used: Callable[[int], bool],
+    *,
+    tunnel: bool = False,
 ) -> SidecarUnit:
     """Choose the unit and its settings. A unit of the same service keeps its other settings and its ports.
 
@@ -69,6 +76,7 @@ def plan_sidecar(
         upstream: The address of the application; None to keep the present one, if there is one.
         existing: The settings of the sidecars of this machine, by instance.
         is_used: Whether a program listens at a port.
+        tunnel: Whether to add ``--tunnel``.
     """
 
     def is_of_other_identity(instance: str) -> bool:
@@ -85,6 +93,8 @@ def plan_sidecar(
         variables["MESHD_SIDECAR_SERVICE"] = account
     if upstream is not None:
         variables["MESHD_SIDECAR_UPSTREAM"] = str(upstream)
+    if tunnel:
+        variables[_TUNNEL] = "true"
     # Without an offset, the first sidecar can leave its other ports to a gateway.
     if instance not in existing and (existing or is_used(OUTBOUND_PORT) or is_used(INBOUND_PORT)):
         taken, ports = set(map(_offset_of, existing.values())), (OUTBOUND_PORT, INBOUND_PORT, *OTHER_PORTS)
@@ -130,10 +140,12 @@ def start_gateway() -> int:
     return _start(*GATEWAY_UNITS)
 
 
-def start_sidecar(namespace: str, account: str, upstream: Address | None) -> tuple[SidecarUnit, int]:
+def start_sidecar(namespace: str, account: str, upstream: Address | None, *, tunnel: bool) -> tuple[SidecarUnit, int]:
     """Write the settings of a sidecar, and start it. Return its unit and its process ID."""
     existing = {path.stem.removeprefix("sidecar-"): _read(path) for path in SETTINGS.glob("sidecar-*.env")}
-    unit = plan_sidecar(namespace, account, upstream, existing, lambda port: is_listening(Address("127.0.0.1", port)))
+    unit = plan_sidecar(
+        namespace, account, upstream, existing, lambda port: is_listening(Address("127.0.0.1", port)), tunnel=tunnel
+    )
     path = SETTINGS / f"sidecar-{unit.instance}.env"
     SETTINGS.mkdir(exist_ok=True)
     # Lines are only added, so a full disk loses nothing. The file keeps its permissions, because it may have a token.

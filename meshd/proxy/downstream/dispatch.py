@@ -235,13 +235,10 @@ async def _accept_on_chain(
         _record_tls_client(context, call_path(connection, matched))
     if matched.listener.partial and sniffed.server_name:
         matched = _with_server_name(context, config, matched, sniffed.server_name)
-    found = _select_chain(matched, connection.local.host, sniffed)
+    found = _if_allowed(accepted, _select_chain(matched, connection.local.host, sniffed))
     if found is None:
         if not closed_without_data(connection):
             _refuse_without_chain(context, accepted, matched, sniffed)
-        return None
-    if accepted.is_relayed and not _requires_mesh_identity(found):
-        context.refuse(connection, name, "no_filter_chain", RELAYED_REASON)
         return None
     chain = matched.listener.chains_by_id[id(found)]
     if found.tls is not None:
@@ -276,9 +273,13 @@ async def _accept_on_chain(
     return chosen
 
 
-def _requires_mesh_identity(chain: FilterChain) -> bool:
+def _if_allowed(accepted: NewConnection, chain: FilterChain | None) -> FilterChain | None:
+    """A connection from a tunnel may only use a chain that requires a certificate of the mesh."""
+    if chain is None or not accepted.is_relayed:
+        return chain
     tls = chain.tls
-    return tls is not None and tls.of_the_mesh and tls.require_client_certificate and not tls.trust_anyone
+    is_mutual = tls is not None and tls.of_the_mesh and tls.require_client_certificate and not tls.trust_anyone
+    return chain if is_mutual else None
 
 
 def _record_tls_client(context: DownstreamContext, path: CallPath) -> None:
@@ -292,6 +293,9 @@ def _refuse_without_chain(
     context: DownstreamContext, accepted: NewConnection, matched: ListenerConnection, sniffed: SniffResult
 ) -> None:
     connection = accepted.connection
+    if accepted.is_relayed:
+        context.refuse(connection, accepted.listener, "no_filter_chain", RELAYED_REASON)
+        return
     properties = _connection_properties(matched, connection.local.host, sniffed)
     refusal = no_chain_reason(matched.listener.listener, properties, peek_nowait(connection) or b"")
     if refusal.is_strict_mtls:

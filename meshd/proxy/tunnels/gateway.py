@@ -191,15 +191,13 @@ class TunnelServer:
         listener: The port.
         network: For connections to sidecars without a tunnel.
         engine: Has the limits, the certificates and the endpoints.
-        on_change: Called when ``open_tunnels`` may have changed.
     """
 
-    def __init__(self, listener: Listener, network: Network, engine: Engine, on_change: Callable[[], None]) -> None:
+    def __init__(self, listener: Listener, network: Network, engine: Engine) -> None:
         self._listener = listener
         self._network = network
         self._engine = engine
         self._deps = deps = engine.deps
-        self._on_change = on_change
         self._permits: dict[tuple[str, str], TunnelPermit] = {}
         """By identity and node."""
         self._endpoints: dict[str, tuple[TunnelPermit, int]] = {}
@@ -208,11 +206,12 @@ class TunnelServer:
         self._sessions: dict[bytes, _Session] = {}
         self._by_host: dict[str, list[_Session]] = {}
         """The newest session of an instance is the last."""
-        self._changed = trio.Event()
+        self.changed = trio.Event()
+        """Set, and then replaced, when ``open_tunnels`` may have changed."""
         self._started_at = math.inf
         self._is_leaving = False
         self._new_connections = Slots(MAX_NEW_CONNECTIONS)
-        self._links = Slots(deps.limits.tunnels)
+        self._tunnels = Slots(deps.limits.tunnels)
         self._relays = Slots(min(deps.limits.tunnel_connections, deps.max_sockets // 4))
         gauge, counter = deps.registry.gauge, deps.registry.counter
         gauge("meshd_tunnels", "Tunnels that work.").labels().follow(lambda: len(self.open_tunnels()))
@@ -251,14 +250,13 @@ class TunnelServer:
         return next((each for each in sessions if not each.is_leaving and each.permitted_until == math.inf), None)
 
     def _announce(self) -> None:
-        self._changed.set()
-        self._changed = trio.Event()
-        self._on_change()
+        self.changed.set()
+        self.changed = trio.Event()
 
     async def _wait_for(self, is_done: Callable[[], object], seconds: float) -> None:
         with trio.move_on_after(seconds):
             while not is_done():
-                await self._changed.wait()
+                await self.changed.wait()
 
     # Running and stopping.
 
@@ -340,19 +338,17 @@ class TunnelServer:
             raise _Refused(Reason.CERTIFICATE, str(error)) from error
         try:
             hello = await receive_message(secured, Hello)
+            key = (_identity_of(secured), hello.node)
+            # The sidecar may have got its configuration first.
+            await self._wait_for(lambda: key in self._permits, INSTANCE_WAIT)
             return partial(self._serve_link, secured, hello)
         except BaseException:
             secured.close()
             raise
 
     async def _serve_link(self, connection: Connection, hello: Hello) -> None:
-        assert connection.tls is not None
-        identity = connection.tls.peer_uri
         try:
-            with _slot(self._links, identity, "the gateway has too many tunnels (--limit tunnels)"):
-                # The sidecar may have got its configuration first.
-                await self._wait_for(lambda: (identity, hello.node) in self._permits, INSTANCE_WAIT)
-                await self._run_session(self._create_session(connection, hello), hello)
+            await self._run_session(self._create_session(connection, hello), hello)
         except _Refused as refusal:
             await connection.send(encode_message(Welcome(refused=str(refusal))))
             await connection.aclose()
@@ -362,7 +358,7 @@ class TunnelServer:
 
     def _create_session(self, connection: Connection, hello: Hello) -> _Session:
         assert connection.tls is not None
-        identity = connection.tls.peer_uri
+        identity = _identity_of(connection)
         permit = self._permits.get((identity, hello.node))
         certificate = read_certificate(connection.tls.peer_certificate)
         if permit is None or not has_serial(permit, f"{int.from_bytes(certificate.serial):x}"):
@@ -374,14 +370,19 @@ class TunnelServer:
 
     async def _run_session(self, session: _Session, hello: Hello) -> None:
         permit = session.permit
+        # Without the trust domain, all sessions of an instance have the same value.
+        account = permit.identity.split("/", 3)[-1]
+        if permit.host not in self._by_host and not self._tunnels.take(account):
+            raise _Refused(Reason.LIMIT, "the gateway has too many tunnels (--limit tunnels)")
         others = self._by_host.setdefault(permit.host, [])
         previous = next((each for each in others if each.id.hex() == hello.previous), None)
         if previous is not None and previous.route != session.route and previous.link.is_silent(REDIAL_AFTER - 1):
             # Its connections have the old address, so no request must wait for them.
             previous.end(0)
             previous = None
-        for oldest in others[: 1 - MAX_SESSIONS]:
-            oldest.end(0)
+        for index, other in enumerate(reversed(others), start=1):
+            if index >= MAX_SESSIONS or other.id.hex() == hello.lost:
+                other.end(0)
         if previous is not None:
             previous.successor = session
         others.append(session)
@@ -401,6 +402,7 @@ class TunnelServer:
             others.remove(session)
             if not others:
                 del self._by_host[permit.host]
+                self._tunnels.release(account)
             del self._sessions[session.id]
             self._announce()
 
@@ -503,6 +505,10 @@ def _timeout(seconds: float, reason: Reason = Reason.PROTOCOL) -> Iterator[None]
         yield
     if scope.cancelled_caught:
         raise _Refused(reason, f"no response within {seconds:g} s")
+
+
+def _identity_of(connection: Connection) -> str:
+    return "" if connection.tls is None else connection.tls.peer_uri
 
 
 def _named_instance(hello: ClientHello) -> InstanceName:

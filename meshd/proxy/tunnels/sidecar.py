@@ -120,7 +120,11 @@ class _Tunnel:
     """Why the last link has failed."""
     sessions: list[_Session] = attrs.Factory(list)
     """The newest one is the last."""
-    lost_at: float = -math.inf
+    lost: str = ""
+    """The last session that has failed."""
+    returned_after: str = ""
+    """The last failed session for which ``on_return`` was called."""
+    calls_wait_until: float = -math.inf
 
     def current(self) -> _Session | None:
         usable = (each for each in reversed(self.sessions) if not (each.is_gateway_leaving or each.is_handed_over))
@@ -130,7 +134,9 @@ class _Tunnel:
 class TunnelClient:
     """The tunnels of ``--tunnel``. It is also the engine's ``Network``, which sends calls through them."""
 
-    def __init__(self, network: Network, find_destination: FindDestination) -> None:
+    def __init__(self, network: Network, find_destination: FindDestination, on_return: Callable[[], None]) -> None:
+        """``on_return`` is called when a gateway is reachable again after a link has failed."""
+        self._on_return = on_return
         self._network = network
         self.find_destination = find_destination
         self._gateways: dict[Address, TunnelGateway] = {}
@@ -189,7 +195,7 @@ class TunnelClient:
         if gateway is None:
             return await self._network.connect(address, source=source)
         tunnel = self._tunnels.get(gateway) or _Tunnel(gateway)
-        with trio.move_on_at(tunnel.lost_at + CALL_WAIT):
+        with trio.move_on_at(tunnel.calls_wait_until):
             while tunnel.current() is None:
                 await self.changed.wait()
         session = tunnel.current()
@@ -208,7 +214,9 @@ class TunnelClient:
             while True:
                 for gateway in self._gateways.values():
                     if gateway not in self._tunnels:
-                        tunnel = self._tunnels[gateway] = _Tunnel(gateway, lost_at=trio.current_time())
+                        tunnel = self._tunnels[gateway] = _Tunnel(
+                            gateway, calls_wait_until=trio.current_time() + CALL_WAIT
+                        )
                         nursery.start_soon(run_job, self._keep_open, tunnel, engine, nursery)
                 await self.changed.wait()
 
@@ -220,10 +228,11 @@ class TunnelClient:
                     await self.changed.wait()
                 continue
             try:
-                session = await self._dial(tunnel.gateway, previous, engine)
+                session = await self._dial(tunnel, previous, engine)
             except CONNECTION_ERRORS as error:
                 tunnel.problem = str(error)
             else:
+                tunnel.lost = ""
                 tunnel.sessions.append(session)
                 owner = Contained(Owner.CONNECTION, "tunnel")
                 nursery.start_soon(run_owned, owner, self._run_session, tunnel, session, engine)
@@ -231,15 +240,20 @@ class TunnelClient:
             await trio.sleep(engine.deps.rng.uniform(RETRY_DELAY / 2, RETRY_DELAY))
         del self._tunnels[tunnel.gateway]
 
-    async def _dial(self, gateway: TunnelGateway, previous: _Session | None, engine: Engine) -> _Session:
-        connection = await self._connect(self._address_of(gateway), engine)
+    async def _dial(self, tunnel: _Tunnel, previous: _Session | None, engine: Engine) -> _Session:
+        connection = await self._connect(self._address_of(tunnel.gateway), engine)
+        previous_id = "" if previous is None else previous.id.hex()
         try:
             with trio.move_on_after(HANDSHAKE_TIMEOUT):
-                tls = UpstreamTls(TlsMode.ISTIO_MUTUAL, subject_alt_names=(gateway.identity,))
+                tls = UpstreamTls(TlsMode.ISTIO_MUTUAL, subject_alt_names=(tunnel.gateway.identity,))
                 connection = await engine.deps.tls.connect(
                     connection, tls, Endpoint("", 0), mutual=True, alpn=(LINK_ALPN,), server_name=""
                 )
-                hello = Hello(self.node, connection.local.host, "" if previous is None else previous.id.hex())
+                failed = previous_id if previous is not None and previous.link.is_silent() else tunnel.lost
+                if failed not in ("", tunnel.returned_after):
+                    tunnel.returned_after = failed
+                    self._on_return()
+                hello = Hello(self.node, connection.local.host, previous_id, tunnel.lost)
                 await connection.send(encode_message(hello))
                 return _create_session(connection, await receive_message(connection, Welcome), previous)
             raise ConnectionLost(f"no handshake within {HANDSHAKE_TIMEOUT:g} s")  # noqa: TRY301 - closes as the others
@@ -267,7 +281,8 @@ class TunnelClient:
                 nursery.cancel_scope.cancel()
             if tunnel.current() is session:
                 tunnel.problem = reason
-                tunnel.lost_at = trio.current_time()
+                tunnel.lost = session.id.hex()
+                tunnel.calls_wait_until = -math.inf if session.link.is_silent() else trio.current_time() + CALL_WAIT
             # A gateway that stops ends its connections itself, after their last data.
             if not (session.is_handed_over or (session.is_gateway_leaving and not session.link.is_silent())):
                 for connection in session.connections:
@@ -290,7 +305,7 @@ class TunnelClient:
         if Signal.LEAVING in signals:
             session.is_gateway_leaving = True
             tunnel.problem = "the gateway is stopping"
-            tunnel.lost_at = trio.current_time()
+            tunnel.calls_wait_until = trio.current_time() + CALL_WAIT
             self._announce()
 
     # Callers.

@@ -47,6 +47,8 @@ class Hello(NamedTuple):
     """The local address of the link. It changes when the machine moves to another network."""
     previous: str = ""
     """The session that this one replaces, or ""."""
+    lost: str = ""
+    """A session whose end the gateway may not have noticed yet, or ""."""
 
 
 class Welcome(NamedTuple):

@@ -51,3 +51,8 @@ def test_without_the_units_the_token_is_not_sent(tmp_path):
     url = f"https://127.0.0.1:1#sha256:{'a' * 64}"
     code, text = finished_forked(tmp_path, "join", url, "token", "--upstream", ":8080")
     assert (code, "The token is still valid" in text) == (78, True), text
+
+
+def test_a_machine_behind_nat_gets_a_tunnel():
+    unit = plan_sidecar("default", "reviews", UPSTREAM, {}, lambda _port: False, tunnel=True)
+    assert parse_variables(unit.settings)["MESHD_SIDECAR_TUNNEL"] == "true"

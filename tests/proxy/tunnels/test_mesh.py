@@ -13,6 +13,8 @@ from meshd.certs.credentials import IdentityHolder
 from meshd.control.ca.bans import IDENTITY, Ban, Bans
 from meshd.errors import ConnectionLost, MeshdError
 from meshd.net.address import Address
+from meshd.net.memory import memory_pair
+from meshd.net.shares import Slots
 from meshd.protocol.messages.intercepts import serial_prefix
 from meshd.protocol.snapshot.cluster import Endpoint, TlsMode, UpstreamTls
 from meshd.protocol.snapshot.instances import instance_server_name
@@ -66,7 +68,6 @@ async def start(mesh: Mesh, behaviour=200, **options):
     home = mesh.service("home", behaviour, tunnel=True, **options).workload
     mesh.service("web", binds=["home:9080"])
     await mesh.settled()
-    await mesh.sleep(1)
     return gateway, home
 
 
@@ -187,6 +188,36 @@ def unready_reason(workload) -> str:
 
 
 @pytest.mark.slow
+async def test_returns_after_its_registration_has_expired(mesh):
+    """As after sleep in another network: no old connection ever gets a reset."""
+    _, home = await start(mesh)
+    with mesh.unplugged(home.ip):
+        await mesh.sleep(90)
+        assert home.proxy.status.node not in [each.key.name for each in mesh.control.components.nodes]
+    for wire in mesh.wires(home.ip):
+        # In memory, a TCP handshake succeeds during the outage. A real one would be repeated afterwards.
+        if wire.server.local.port != 15009:
+            wire.stall()
+    assert await seconds_until_served(mesh) < 5
+
+
+@pytest.mark.slow
+async def test_only_the_sidecar_learns_that_its_connections_have_ended(mesh, monkeypatch):
+    _, home = await start(mesh)
+    await seconds_until_served(mesh)
+    wires = mesh.wires(home.ip)
+    for wire in wires:
+        wire.stall()
+        # The gateway's end must not notice that the sidecar closes.
+        monkeypatch.setattr(wire, "server", memory_pair()[1])
+        wire.client._receive_reset()
+    await mesh.sleep(0.01)
+    for wire in wires:
+        wire.client._incoming.reader_gone = False
+    assert await seconds_until_served(mesh) < 2
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("has_new_address", [False, True])
 async def test_the_router_forgets_all_connections(mesh, has_new_address):
     _, home = await start(mesh)
@@ -199,8 +230,12 @@ async def test_the_router_forgets_all_connections(mesh, has_new_address):
             wire.server.peer = Address("198.51.100.7", 1)
 
     mesh.network.on_wire = translate if has_new_address else None
+    began = mesh.now()
+    mesh.service("late")
     # With the same address, the old connections have 8 s to recover.
     assert await seconds_until_served(mesh) < (5 if has_new_address else 10)
+    await mesh.settled()
+    assert mesh.now() - began < 10, "the sidecar also has a new connection to the control plane"
 
 
 @pytest.mark.slow
@@ -287,10 +322,10 @@ async def test_a_second_gateway_takes_over(mesh):
 
 @pytest.mark.slow
 async def test_says_that_no_gateway_takes_tunnels(mesh):
-    home = await mesh.service("home", tunnel=True)
-    await mesh.sleep(4)
-    assert "meshd gateway --tunnels" in unready_reason(home.workload)
     other = await mesh.gateway(namespace="default", tunnels=True)
+    mesh.service("home", tunnel=True)
+    with pytest.raises(RuntimeError, match="no gateway takes tunnels: start one with `meshd gateway --tunnels"):
+        await mesh.settled()
     assert "istio-system" in other.proxy.program.proxy.parts.status.diagnostics.problems[0].text
 
 
@@ -384,12 +419,13 @@ async def test_a_port_without_mutual_tls_gets_nothing_from_a_tunnel(mesh):
 
 
 async def test_a_call_needs_an_unused_ticket_and_a_destination_in_the_mesh(mesh):
+    mesh.accept_plaintext()
+    permissive = mesh.service("permissive", b"hello", protocol="tcp").workload
     gateway, home = await start(mesh)
     web = mesh.workload("web")
     plain = mesh.service("plain", b"hello", protocol="tcp", sidecar=False).workload
     others = [mesh.service(name, namespace="shop", tunnel=name == "till").workload for name in ("cart", "till")]
     await mesh.apply(WITHOUT_SIDECAR % plain.ip)
-    await mesh.sleep(1)
     link, welcome = await open_link(mesh, gateway, home.proxy.engine.deps.tls, home.proxy.status.node)
     numbers = itertools.count(1)
 
@@ -401,6 +437,7 @@ async def test_a_call_needs_an_unused_ticket_and_a_destination_in_the_mesh(mesh)
     assert not await can_call(hello_for(gateway, web), call_ticket(welcome, 1))
     assert not await can_call(hello_for(gateway, web), call_ticket(welcome._replace(key="00"), 99))
     assert not await can_call(hello_for(gateway, plain))
+    assert not await can_call(hello_for(gateway, permissive, alpn=("h2",)))
     assert not await can_call(hello_for(gateway, web, "shop"))
     assert [await can_call(hello_for(gateway, each, "shop")) for each in others] == [True, True]
     change_permits(gateway, namespace="default")
@@ -464,3 +501,17 @@ async def test_a_flood_leaves_room_for_others(mesh):
 
 def open_at(mesh: Mesh, gateway, client: str) -> list:
     return [wire for wire in mesh.wires(client) if wire.server.local.host == gateway.ip and not wire.server.closed]
+
+
+@pytest.mark.slow
+async def test_the_limits_of_tunnels_and_of_their_connections(mesh):
+    gateway, _ = await start(mesh, echo(), protocol="tcp")
+    server = gateway.proxy.program.proxy.role.tunnels._server
+    server._relays = Slots(2)
+    web = mesh.workload("web")
+    assert [await passes(await web.connect("home:9080"), b"ping") for _ in range(3)] == [True, True, False]
+    while server._tunnels.take(str(server._tunnels.used)):
+        pass
+    mesh.service("late", tunnel=True)
+    with pytest.raises(RuntimeError, match="has too many tunnels"):
+        await mesh.workload("late").proxy.ready(5)

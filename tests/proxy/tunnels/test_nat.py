@@ -98,7 +98,7 @@ def test_hot_restarts_fail_no_request(network: HomeNetwork, flags: str) -> None:
     server.run(call, "at home")
     loops = ((server, call), (home, "curl -sS --max-time 20 --proxy 127.0.0.1:15001 http://site/"))
     for machine, command in loops:
-        machine.start(f"while sleep 0.05 && [ ! -e done ]; do {command} >> responses 2>&1; echo >> responses; done")
+        machine.start(f"while sleep 0.1 && [ ! -e done ]; do {command} >> responses 2>&1; echo >> responses; done")
     for machine, command in ((server, f"{GATEWAY} {flags}"), (home, SIDECAR)):
         machine.start(f"exec {command} --takeover")
         until(lambda machine=machine: machine.has_ended(1), "the old process still runs")

@@ -43,6 +43,7 @@ SAMPLE = {
     "test_headers_choose_the_version",
 }
 """These are slow, and the others are long."""
+THROUGH_TUNNELS = SAMPLE
 
 
 def add_east_west_gateway(mesh, network, labels=()):
@@ -62,6 +63,8 @@ def pytest_generate_tests(metafunc):
         pytest.mark.undisturbed(reason="each network has only one gateway, whose restart would fail calls"),
     ]
     cases = [pytest.param(False, id=pytest.HIDDEN_PARAM), pytest.param(True, id="across_networks", marks=marks)]
+    if name in THROUGH_TUNNELS:
+        cases.append(pytest.param("tunnels", id="through_tunnels", marks=[pytest.mark.long, marks[1]]))
     metafunc.parametrize("across_networks", cases, indirect=True)
 
 
@@ -74,7 +77,7 @@ def pytest_runtest_setup(item):
 
 @pytest.fixture(autouse=True)
 def across_networks(request):
-    """Gives each service its own network and gateway."""
+    """Gives each service its own network and gateway, or a tunnel."""
     if not getattr(request, "param", False):
         return
     from meshd.testing import Mesh
@@ -88,4 +91,11 @@ def across_networks(request):
         add_east_west_gateway(mesh, network)
         return service
 
-    request.getfixturevalue("monkeypatch").setattr(Mesh, "service", add_remote_service)
+    @functools.wraps(add_service)
+    def add_service_with_tunnel(mesh, *arguments, **options):
+        if not any(each.name == "tunnels" for each in mesh.gateways):
+            mesh.gateway("tunnels", labels={"istio": "tunnels"}, tunnels=True)
+        return add_service(mesh, *arguments, tunnel=True, **options)
+
+    replacement = add_service_with_tunnel if request.param == "tunnels" else add_remote_service
+    request.getfixturevalue("monkeypatch").setattr(Mesh, "service", replacement)

@@ -277,8 +277,11 @@ class NetworkMachine:
         """Whether a command of ``start`` has ended. The first one has the index 0."""
         return self._running[index].poll() is not None
 
-    def stop(self) -> None:
+    def end_programs(self) -> None:
         stop([each for each in self._running if each.poll() is None])
+
+    def stop(self) -> None:
+        self.end_programs()
         for log in sorted(self.home.glob("log-*")):
             print(f"{log}:\n{log.read_text(errors='replace')}")  # noqa: T201 - pytest shows it when the test fails
 

@@ -56,6 +56,7 @@ class ControlSource:
     _status: ProxyStatus
     _may_load_filters: bool
     """Whether callers should prefer other instances until the proxy is ready."""
+    _interruptions: int = attrs.field(default=0, init=False)
     _has_left: bool = attrs.field(default=False, init=False)
 
     def load(self) -> None:
@@ -93,6 +94,9 @@ class ControlSource:
         if instance.container is not None:
             self.agent.set_container(*instance.container)
         self.agent.set_open_tunnels(instance.open_tunnels)
+        if instance.interruptions > self._interruptions:
+            self._interruptions = instance.interruptions
+            self.agent.reconnect()
         if instance.has_taken_over:
             self.agent.announce_takeover()
 
