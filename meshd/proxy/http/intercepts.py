@@ -21,7 +21,7 @@ from meshd.protocol.snapshot.cluster import Cluster
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.names import CALLER_HEADER
 from meshd.protocol.snapshot.root import Intercept
-from meshd.request.exchange import Exchange, Reply
+from meshd.request.exchange import Exchange, Marked, Reply
 
 MAX_MARKS: Final = 8
 """The marks of one request that are checked. A browser has one for each link that it has opened."""
@@ -114,6 +114,7 @@ class Intercepts:
         if mark == CLEAR_VALUE.encode():
             cookie = b"%b=; Max-Age=0; %b" % (_NAME, _COOKIE_ATTRIBUTES)
         elif any(self._of_marks((mark,))):
+            exchange.set_state(Marked())
             kept = list(dict.fromkeys((mark, *marks)))[:MAX_MARKS]
             secure = b"; Secure" if request.scheme == b"https" else b""
             cookie = b"%b=%b; %b%b" % (_NAME, b".".join(kept), _COOKIE_ATTRIBUTES, secure)

@@ -199,6 +199,7 @@ async def test_the_failures_of_a_laptop_count_for_no_service(mesh: Mesh):
     shown = [line["text"] for line in lines if line["part"] == "intercepts"]
     assert shown == ["ann intercepts the marked requests to api.staging"]
     assert len(mesh.control.components.api.context.inventory.all()) == len(mesh.proxies) == len(mesh.control.nodes)
+    assert not json.loads(await ann.ask("GET", "/v1/graph", bearer=ann.credential)).get("absent")
 
     # No output has the mark.
     await gateway.call(f"GET {SHOP}/?{MARK_NAME}={ann.settings.mark}")
