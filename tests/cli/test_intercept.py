@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
+import json
 import os
 import pty
 import re
 import select
 import signal
-import socket
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -16,6 +16,9 @@ from http.client import HTTPConnection
 
 import pytest
 
+from tests.support.servers.etcd import Etcd, needs_etcd
+from tests.support.system.machines import ReplicaMachine
+from tests.support.system.ports import free_port
 from tests.support.system.programs import (
     FREE_PORTS,
     PATIENCE,
@@ -31,6 +34,7 @@ from tests.support.system.programs import (
 pytestmark = [pytest.mark.slow, needs_linux]
 
 ALLOWED = '{apiVersion: v1, kind: Namespace, metadata: {name: default, labels: {meshd.dev/intercept: "true"}}}'
+NO_PAGES = ("--admin", "off", "--health", "off", "--stats", "off")
 SERVER = """
 import http.server, os, sys
 
@@ -94,11 +98,9 @@ def get(proxy, path, baggage=""):
 def test_the_terminal_belongs_to_a_debugger(tmp_path):
     (tmp_path / "server.py").write_text(SERVER)
     server = ("--", sys.executable, "server.py")
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        tunnels = f"127.0.0.1:{free.getsockname()[1]}"
     with ExitStack() as stack:
         stack.enter_context(running_control(tmp_path, config=ALLOWED))
-        gateway = ("gateway", "--tunnels", tunnels, "--admin", "off", "--health", "off", "--stats", "off")
+        gateway = ("gateway", "--tunnels", f"127.0.0.1:{free_port()}", *NO_PAGES)
         stack.enter_context(running(tmp_path, *gateway, forked=True)).wait_for("INFO ready")
         api = ("run", "--service", "api", "--upstream", "auto", *FREE_PORTS, *server, "real")
         proxy = outbound_address(stack.enter_context(running(tmp_path, *api)))
@@ -124,3 +126,40 @@ def test_the_terminal_belongs_to_a_debugger(tmp_path):
         assert terminal.process.wait(PATIENCE) == 128 + signal.SIGTERM
         assert get(proxy, "/", mark) == "real"
         assert finished(tmp_path, "intercept", "api", "--", "sh", "-c", "exit 7")[0] == 7
+
+
+@pytest.mark.long
+@needs_etcd
+def test_it_registers_at_the_control_plane_of_the_service(tmp_path):
+    """The developer has logged in at one replica, and all proxies use the other one."""
+    (tmp_path / "server.py").write_text(SERVER)
+    (tmp_path / "state.key").write_text("a2V5IG9mIHRlc3RzLCBhIGtleSBvZiB0ZXN0cywgYSE=\n")
+    server = ("--", sys.executable, str(tmp_path / "server.py"))
+    with ExitStack() as stack:
+        etcd = stack.enter_context(Etcd(tmp_path / "etcd"))
+        one, other = (ReplicaMachine(tmp_path / name, etcd, tmp_path / "state.key") for name in ("one", "other"))
+        one.start(stack)
+        other_control = other.start(stack)
+
+        def start(command, *flags, namespace, account):
+            made = finished(one.home, "token", "create", "-n", namespace, "--service-account", account, "-o", "json")
+            token = json.loads(made[1])
+            access = ("--control", f"{one.url},{other.url}", "--token", token["token"], "--ca-hash", token["ca_hash"])
+            program = stack.enter_context(running(tmp_path, command, *access, "--service-account", account, *flags))
+            program.wait_for("INFO ready")
+            return program, token["ca_hash"]
+
+        start("gateway", "--tunnels", f"127.0.0.1:{free_port()}", *NO_PAGES, namespace="istio-system", account="edge")
+        flags = ("--service", "api", "--label", "meshd.dev/intercept=true", "--upstream", "auto", *FREE_PORTS)
+        api, pin = start("run", *flags, *server, "real", namespace="default", account="api")
+        proxy = outbound_address(api)
+        added = finished(one.home, "operator", "add", "ann", "--role", "editor")[1]
+        (tmp_path / "credential").write_text(re.search(r"meshdop1\.\S+", added)[0])
+        assert finished(tmp_path, "login", other.url, "--ca-hash", pin, "--credential-file", "credential")[0] == 0
+
+        terminal = stack.enter_context(closing(Terminal(tmp_path, "intercept", "api", *server, "laptop")))
+        mark = terminal.wait_for(r"header: +baggage: (\S+)\r")[1]
+        until(lambda: get(proxy, "/", mark) == "laptop")
+        other_control.kill()
+        assert "ann intercepts" in finished(one.home, "check")[1]
+        assert (get(proxy, "/", mark), get(proxy, "/")) == ("laptop", "real")

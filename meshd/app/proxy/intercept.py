@@ -175,7 +175,8 @@ class _InterceptProgram:
 
             await self.runner.run(attrs.evolve(deps, on_ready=on_ready))
             return
-        reason = self.runner.sidecar.proxy.readiness.unready_reason()
+        proxy = self.runner.sidecar.proxy
+        reason = proxy.source.waiting_for() or proxy.parts.status.instance.tunnel_problem
         raise StartError(f"the intercept has not started within {START_TIMEOUT:g} s: {reason}", exit_code=UNREACHABLE)
 
     async def drain(self) -> None:

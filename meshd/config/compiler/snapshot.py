@@ -330,7 +330,9 @@ def _compile_own_part(mesh: Mesh, scope: ProxyAttributes, flow: MeshDataflow) ->
     if scope.envoy:
         snapshot = _with_raw_patches(snapshot, view)
     elif view.mesh.envoy_filters:
-        snapshot, patches = _patch_own_part(snapshot, view)
+        patched, patches = _patch_own_part(snapshot, view)
+        # The service's sidecar has already run these filters for the requests of an intercept.
+        snapshot = snapshot if scope.intercept else patched
     differences = pod_address_differences(view.mesh, view.scope)
     checks = () if view.mesh.waypoints is None else caller_checks(view, differences.add)
     snapshot = _with_differences(snapshot, differences)
