@@ -37,7 +37,7 @@ services:
     image: busybox:local
     init: true
     command: [sh, -c, "echo salaries >/tmp/index.html; exec httpd -f -p 8080 -h /tmp"]
-    labels: {sidecar.istio.io/inject: "true"}
+    labels: {sidecar.istio.io/inject: "true", meshd.dev/host: payroll.test}
 """
 FRONT_PAGE = """#!/bin/sh
 printf 'Content-Type: text/plain\\r\\n\\r\\n'
@@ -94,7 +94,7 @@ link=$(awk '/link:/ {{print $2}}' terminal)
 {BROWSER} --cookie-jar cookies "$link" >marked & request=$!
 until grep -q Pdb terminal; do kill -0 $request; sleep 0.2; done
 echo "stranger: $({BROWSER} http://shop.test/)"
-{MESHD} check
+{MESHD} check </dev/null
 printf '!answer = "debugged"\\ncontinue\\n' >&3
 wait $request; echo "marked: $(cat marked)"
 ip -n router link set up0 down
@@ -114,7 +114,7 @@ def test_a_laptop_debugs_a_service_two_calls_deep(tmp_path):
         server.run("docker compose up --detach --wait mesh; docker compose up --detach")
         server.run("cd office; docker compose up --detach")
         server.until(f"{BROWSER} http://shop.test/", "real api")
-        server.until("docker compose exec -T api timeout 20 wget -qO- http://payroll.office:8080/", "salaries")
+        server.until(f"{BROWSER} --header 'Host: payroll.test' http://shop.test/", "salaries")
         server.run(BEHIND_NAT)
         added = server.run(f"{MESHD} operator add ann --role editor 2>&1")
         credential, login = re.search(r"meshdop1\.\S+", added)[0], re.search(r"meshd login .*", added)[0]
