@@ -1,40 +1,77 @@
-// Requests to the control plane, with the credential of the operator.
+// Requests to the control plane, with the credential of the operator. Pages get their data through data.js.
 
 const KEY = "meshd-credential";
 const TIMEOUT_MS = 15_000;
+/** Every operator may read this, and it does not depend on the mesh. */
+const CREDENTIAL_CHECK = "debug/advice";
 
-/** A failed request: the problem, and how to fix it. */
+/** A failed request: the problem, how to fix it, and the findings about resources that were sent. */
 export class ApiError extends Error {
-  constructor(status, code, message, mend = "") {
+  constructor(status, { code = "", message = `The control plane responded with status ${status}.`, mend = "", findings = [] }) {
     super(message);
-    Object.assign(this, { status, code, mend });
+    Object.assign(this, { status, code, mend, findings });
   }
 
   /** Whether the request needs an operator's credential, or another one. */
   get wantsCredential() {
-    return [401, 403, 421].includes(this.status) && this.code !== "from_a_page";
+    return [401, 403, 421].includes(this.status) && !["from_a_page", "unreadable"].includes(this.code);
+  }
+
+  /** Whether the same request may succeed later. */
+  get isTemporary() {
+    return !this.status || this.status === 429 || this.status >= 500 || this.code === "unreadable";
   }
 }
 
-// The credential is stored until this tab is closed, and is sent only to this control plane.
+export const notResponding = () => new ApiError(0, { code: "silent", message: "The control plane is not responding.", mend: "Check that `meshd control` is running." });
+
+// Only a credential that the control plane accepts is stored, because it refuses every request with another one.
+// It is stored until this tab is closed, and is sent only to this control plane.
 export const credential = {
   get: () => sessionStorage.getItem(KEY) ?? "",
-  // With other characters in a header, fetch() would fail before the control plane can ask for another credential.
-  set: (text) => sessionStorage.setItem(KEY, text.replace(/[^ -~]/g, "?")),
   forget: () => sessionStorage.removeItem(KEY),
+  /** Returns whether the control plane accepts it. */
+  async offer(text) {
+    // With other characters in a header, fetch() would fail before the control plane can refuse the credential.
+    const offered = text.trim().replace(/[^ -~]/g, "?");
+    const accepted = Boolean(offered) && (await isAccepted(offered));
+    if (accepted) sessionStorage.setItem(KEY, offered);
+    return accepted;
+  },
 };
+
+async function isAccepted(bearer, signal) {
+  try {
+    await send(CREDENTIAL_CHECK, bearer, { signal });
+    return true;
+  } catch (error) {
+    if (error.wantsCredential) return false;
+    throw error;
+  }
+}
 
 /**
  * Ask the control plane.
  *
  * @param path Without a slash before it, so that the console may lie below a path of another server.
- * @param body Posted as JSON; undefined is a GET.
- * @param signal Ends the waiting.
+ * @param options `body` is posted as JSON, `signal` ends the waiting, and so does `timeout`, in milliseconds.
  * @throws {ApiError} The request has failed.
  */
-export async function ask(path, { body, signal, patience = TIMEOUT_MS } = {}) {
-  const headers = credential.get() ? { authorization: `Bearer ${credential.get()}` } : {};
-  const limits = [AbortSignal.timeout(patience), ...(signal ? [signal] : [])];
+export async function ask(path, options) {
+  const bearer = credential.get();
+  try {
+    return await send(path, bearer, options);
+  } catch (error) {
+    if (!bearer || !error.wantsCredential || (await isAccepted(bearer, options.signal))) throw error;
+  }
+  // The credential has expired or was removed, and the request may not need one.
+  if (credential.get() === bearer) credential.forget();
+  return send(path, credential.get(), options);
+}
+
+async function send(path, bearer, { body, signal, timeout = TIMEOUT_MS }) {
+  const headers = bearer ? { authorization: `Bearer ${bearer}` } : {};
+  const limits = [AbortSignal.timeout(timeout), ...(signal ? [signal] : [])];
   const options = { headers, signal: AbortSignal.any(limits), cache: "no-store" };
   if (body !== undefined) Object.assign(options, { method: "POST", body: JSON.stringify(body) });
   let response;
@@ -43,15 +80,23 @@ export async function ask(path, { body, signal, patience = TIMEOUT_MS } = {}) {
     response = await fetch(new URL(path, document.baseURI), options);
     text = await response.text();
   } catch (error) {
-    if (signal?.aborted) throw error;
-    throw new ApiError(0, "silent", "The control plane is not responding.", "Check that `meshd control` is running.");
+    throw signal?.aborted ? error : notResponding();
   }
   let answer;
   try {
     answer = JSON.parse(text);
   } catch {
-    throw new ApiError(response.status, "unreadable", `The control plane's response is not JSON (status ${response.status}).`, "If a proxy is in front of the console, check its log.");
+    // A proxy in front of the console uses these statuses if it cannot reach the control plane.
+    if ([502, 503, 504].includes(response.status)) throw notResponding();
+    const message = `The control plane's response is not JSON (status ${response.status}).`;
+    throw new ApiError(response.status, { code: "unreadable", message, mend: "If a proxy is in front of the console, check its log." });
   }
   if (response.ok) return answer;
-  throw new ApiError(response.status, answer.code ?? "", answer.message ?? `The control plane responded with status ${response.status}.`, answer.mend);
+  throw new ApiError(response.status, answer ?? {});
+}
+
+/** Whether the control plane responds. A file of the console costs it nothing, and needs no credential. */
+export async function responds() {
+  const options = { method: "HEAD", cache: "no-store", signal: AbortSignal.timeout(TIMEOUT_MS) };
+  return fetch(new URL("console/icon.svg", document.baseURI), options).then(({ status }) => status < 500, () => false);
 }

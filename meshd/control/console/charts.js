@@ -1,8 +1,9 @@
 // The charts of a service or call: requests and latency by minute, with events.
 
-import { h, named } from "./dom.js";
+import { h } from "./dom.js";
 import * as format from "./format.js";
 import { health } from "./graph.js";
+import { prose } from "./parts.js";
 
 const HOUR = 60;
 const MIN_SPAN = 5; // Minutes.
@@ -57,7 +58,7 @@ function eventList(events) {
   const more = events.length - LISTED_EVENTS;
   return h("ul.events", { "aria-label": "Marks in the charts" },
     events.slice(-LISTED_EVENTS).reverse().map((event) =>
-      h("li", {}, h(`span.event.${event.kind}`, {}, EVENT_WORDS[event.kind]), ` ${format.timeOf(event.at)} `, named(event.text))),
+      h("li", {}, h(`span.event.${event.kind}`, {}, EVENT_WORDS[event.kind]), ` ${format.timeOf(event.at)} `, prose(event.text))),
     more > 0 && h("li", {}, `and ${format.number(more)} earlier`),
   );
 }
@@ -70,12 +71,7 @@ const spanText = (span) => (span === HOUR ? "hour" : `${span} minutes`);
 function frame(span, most, text, label, ...drawn) {
   const floor = SIZE.height - SIZE.bottom;
   const line = (at) => h("line.grid", { x1: SIZE.left, x2: SIZE.width, y1: at, y2: at });
-  const say = (left, top, said, end) => {
-    const element = document.createElementNS("http://www.w3.org/2000/svg", "text");
-    for (const [key, value] of Object.entries({ x: left, y: top, "text-anchor": end })) element.setAttribute(key, value);
-    element.textContent = said;
-    return element;
-  };
+  const say = (left, top, said, end) => h("text", { x: left, y: top, "text-anchor": end }, said);
   return h("svg.chart", { viewBox: `0 0 ${SIZE.width} ${SIZE.height}`, role: "img", "aria-label": label },
     line(SIZE.top), line((SIZE.top + floor) / 2), line(floor), drawn,
     say(SIZE.left - 6, SIZE.top + 4, text(most), "end"), say(SIZE.left - 6, floor + 4, "0", "end"),

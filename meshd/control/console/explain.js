@@ -1,81 +1,87 @@
 // Explains what would happen to a request at each proxy, without sending it.
 
-import { ask, ApiError } from "./api.js";
-import { h, named, renew } from "./dom.js";
-import { readable } from "./format.js";
-import { failed, unknown, withCode } from "./parts.js";
+import * as address from "./address.js";
+import { field, isEditing, requestForm } from "./controls.js";
+import { h, named } from "./dom.js";
+import { readable, sentence, withCommand } from "./format.js";
+import { heading, prose, unknown } from "./parts.js";
 
 const METHODS = ["GET", "POST", "PUT", "PATCH", "DELETE", "HEAD", "OPTIONS"];
 const VERDICTS = {
   allow: "The request is allowed", deny: "The request is denied", "no-route": "No route matches", "no-listener": "No listener matches",
   "no-healthy-upstream": "No endpoint is healthy", redirect: "The request is redirected", "direct-response": "The proxy sends a direct response", reset: "The connection is closed",
 };
-// The form keeps its values when another view is shown.
-const asked = { method: "GET", url: "", from: "", headers: "", verbose: null };
+/** These headers stay out of the address. */
+const SECRET_HEADER = /^[^:]*(auth|cookie|token|secret|password|key|jwt|session|signature|credential)/i;
 
-export function explain({ query }, { signal: closed }) {
-  if (query.has("url")) asked.url = query.get("url");
-  const callers = h("datalist", { id: "callers" });
-  const result = h("div.result", { "aria-live": "polite" });
-  const field = (name, label, control) => h("div.field", {}, h("label", { for: `asked-${name}` }, label), control);
-  const input = (name, attributes) => h("input", { id: `asked-${name}`, name, value: asked[name], autocomplete: "off", spellcheck: "false", ...attributes });
-  const form = h("form.card.asking", { on: { submit } },
-    field("method", "Method", h("select", { id: "asked-method", name: "method" }, METHODS.map((each) => h("option", { selected: each === asked.method }, each)))),
-    field("url", "URL", input("url", { required: true, placeholder: "http://reviews:9080/reviews/0", inputmode: "url" })),
-    field("from", "From", input("from", { list: "callers", placeholder: "workload or gateway" })),
-    field("headers", "Headers, one per line", h("textarea", { id: "asked-headers", name: "headers", rows: 2, placeholder: "end-user: jason", spellcheck: "false" }, asked.headers)),
-    h("div.field", {}, h("label.check", {}, h("input", { type: "checkbox", name: "verbose", checked: asked.verbose !== null }), "Show all evaluated rules"), h("button.first", {}, "Explain")),
-  );
+const linesOf = (text) => text.split("\n").filter((each) => each.trim());
+const headers = () => [...linesOf(address.get("headers")), ...linesOf(address.draft.get("headers"))];
+const method = () => METHODS.find((each) => each === address.get("method")) ?? METHODS[0];
 
-  async function submit(event) {
-    event?.preventDefault();
-    Object.assign(asked, { verbose: null }, Object.fromEntries(new FormData(form)));
-    try {
-      const body = { calls: [question()], rows: { verbose: asked.verbose !== null }, steps: false };
-      const [answer] = await ask("debug/explain", { body, signal: closed });
-      renew(result, explanationView(answer));
-    } catch (error) {
-      if (closed.aborted) return;
-      if (!(error instanceof ApiError)) throw error;
-      renew(result, failed("Cannot explain this request", error));
-    }
-  }
+function save({ name, value, checked }) {
+  if (name !== "headers") return address.set({ [name]: name === "verbose" ? (checked ? "1" : "") : value });
+  const those = (isSecret) => linesOf(value).filter((each) => SECRET_HEADER.test(each) === isSecret).join("\n");
+  address.set({ headers: those(false) });
+  address.draft.set({ headers: those(true) });
+}
 
-  function question() {
-    const { method, url, headers } = asked;
-    const from = asked.from.trim();
-    const call = { method, url: url.trim(), headers: headers.split("\n").filter((line) => line.trim()) };
-    return from ? { ...call, from } : call;
-  }
+function question() {
+  const [url, from] = [address.get("url").trim(), address.get("from").trim()];
+  if (!url || isEditing()) return null;
+  const call = { method: method(), url, headers: headers(), ...(from && { from }) };
+  return { calls: [call], rows: { verbose: Boolean(address.get("verbose")) }, steps: false };
+}
 
+export function explain() {
+  let callers = null;
   return {
     title: "Explain",
-    element: h("div.page", {},
-      h("header.title", {}, h("h1", {}, "Explain a request"), h("p", {}, "See how the mesh would handle a request, and which configuration decides. Nothing is sent.")), form, callers, result),
-    async refresh(signal) {
-      const { nodes } = await ask("debug/nodes", { signal });
-      const known = nodes.filter((node) => node.namespace).map((node) => `${node.namespace}/${node.service_account}`);
-      renew(callers, [...new Set(known)].sort().map((each) => h("option", { value: each })));
-      if (query.has("url") && !result.childNodes.length) await submit();
+    failure: "Cannot explain this request",
+    query: question,
+    async load(ask, body) {
+      callers ??= (await ask("debug/nodes")).nodes?.filter((node) => node.namespace).map((node) => `${node.namespace}/${node.service_account}`) ?? [];
+      return body ? ask("debug/explain", { body }) : [];
     },
+    draw: (answers) => [
+      heading("Explain a request", "See how the mesh would handle a request, and which configuration decides. Nothing is sent."),
+      form(),
+      h("datalist", { id: "callers" }, [...new Set(callers)].sort().map((each) => h("option", { value: each }))),
+      h("div.result", { "aria-live": "polite" }, question() && answers?.map(explanationView)),
+    ],
   };
 }
 
-function explanationView({ served, explanation: { verdict, status, decided_by: decider, unknown: reasons }, rows }) {
-  const outcome = h("p", {}, withCode(sentence(readable(rows.outcome))));
+function form() {
+  const input = (name, attributes) => h("input", { id: `asked-${name}`, name, value: address.get(name), autocomplete: "off", spellcheck: "false", ...attributes });
+  return requestForm("asking", save,
+    field("Method", h("select", { id: "asked-method", name: "method" }, METHODS.map((each) => h("option", { selected: each === method() }, each)))),
+    field("URL", input("url", { required: true, placeholder: "http://reviews:9080/reviews/0", inputmode: "url" })),
+    field("From", input("from", { list: "callers", placeholder: "workload or gateway" })),
+    field("Headers, one per line", h("textarea", { id: "asked-headers", name: "headers", rows: 2, placeholder: "end-user: jason", spellcheck: "false" }, headers().join("\n"))),
+    h("div.field", {}, h("label.check", {}, h("input", { type: "checkbox", name: "verbose", checked: Boolean(address.get("verbose")) }), "Show all evaluated rules"), h("button.first", {}, "Explain")),
+  );
+}
+
+/** Advice for this page, which has a field in place of `--from`. */
+const advice = (text) => withCommand(readable(text).replace(/(?<!`[^`]*)--from( NAMESPACE\/ACCOUNT)?/g, '"From"'), "meshd explain");
+
+function explanationView({ served, explanation, rows }) {
+  const { verdict, status, decided_by: decider, unknown: reasons } = explanation;
+  const outcome = h("p", {}, prose(sentence(advice(rows.outcome))));
+  // A response that the configuration intends is still an error for the caller.
+  const aborts = [explanation, ...(explanation.next ?? [])].some((hop) => hop.fault?.abort?.percent > 0);
+  const state = !served || status >= 500 ? "bad" : aborts || status >= 400 ? "fair" : "good";
+  const title = served && aborts ? "A fault is injected" : (VERDICTS[verdict] ?? verdict);
   return [
-    reasons.length ? unknown("meshd cannot tell whether the request is served", reasons, outcome) : h(`section.card.finding.${served ? "good" : "bad"}`, {},
-      h("h2", {}, VERDICTS[verdict] ?? verdict, status > 0 && ` (${status})`),
-      outcome,
-      !served && h("p.hint", {}, "Decided by the ", named(decider), ".")),
+    reasons.length
+      ? unknown("meshd cannot tell whether the request is served", reasons.map(({ missing, hint }) => ({ missing, hint: advice(hint) })), outcome)
+      : h(`section.card.finding.${state}`, {}, h("h2", {}, title, status > 0 && ` (${status})`), outcome, !served && h("p.hint", {}, "Decided by the ", named(decider), ".")),
     h("ol.way", {}, rows.hops.map((hop, at) => h("li.card", {},
       h("h2", {}, `${at + 1}. `, named(hop.proxy)),
-      hop.notes.map((note) => h("p.hint", {}, withCode(note.replace("--from NAMESPACE/ACCOUNT", '"From"')))),
+      hop.notes.map((note) => h("p.hint", {}, prose(advice(note)))),
       h("ul.steps", {}, hop.lines.map(line))))),
   ];
 }
-
-const sentence = (text) => `${text.charAt(0).toUpperCase()}${text.slice(1)}.`;
 
 const MARKS = { ">": ["chosen", "decides"], "-": ["passed", "does not match"], "?": ["seen", "not checked"], "": ["seen"] };
 
@@ -83,6 +89,6 @@ function line({ label, text, file, mark }) {
   const [state, meaning] = MARKS[mark];
   return h(`li.${state}`, {},
     h("span.what", {}, label.replace(/^[a-z](?![A-Z])/, (letter) => letter.toUpperCase()), meaning && h("span.unseen", {}, ` (${meaning})`)),
-    h("span.because", {}, named(readable(text))),
+    h("span.because", {}, prose(readable(text))),
     file && h("span.code.place", {}, named(file)));
 }

@@ -103,11 +103,19 @@ export function duration(seconds) {
   return `${Math.max(0, Math.round(seconds))} s`;
 }
 
-const clock = new Intl.DateTimeFormat("en-GB", { hour: "2-digit", minute: "2-digit", second: "2-digit" });
-const day = new Intl.DateTimeFormat("en-GB", { day: "numeric", month: "short", hour: "2-digit", minute: "2-digit" });
+// The control plane's texts have times in UTC, so all others have too.
+const clock = new Intl.DateTimeFormat("en-GB", { timeZone: "UTC", hour: "2-digit", minute: "2-digit", second: "2-digit" });
+const day = new Intl.DateTimeFormat("en-GB", { timeZone: "UTC", day: "numeric", month: "short", year: "numeric", hour: "2-digit", minute: "2-digit" });
 
 /** Seconds since the epoch, as a time of today. */
-export const timeOf = (seconds) => clock.format(new Date(seconds * 1000));
+export const timeOf = (seconds) => `${clock.format(new Date(seconds * 1000))} UTC`;
 
-/** The same with its day. */
-export const dateOf = (seconds) => day.format(new Date(seconds * 1000));
+/** The same with its date. */
+export const dateOf = (seconds) => `${day.format(new Date(seconds * 1000))} UTC`;
+
+/** A message of the control plane as a sentence. */
+export const sentence = (text) => `${text.charAt(0).toUpperCase()}${text.slice(1)}${/[.?!]$/.test(text) ? "" : "."}`;
+
+/** The control plane's advice names flags of the command that usually asks. This adds the command, which the reader has not run. */
+export const withCommand = (text, command) =>
+  text.replace(/`[^`]*`|(?<=^|\s)--(?!envoy)[a-z][a-z-]+(?: (?:[A-Z][A-Z=/]+|\d[\d.]*\d))?/g, (found) => (found.startsWith("`") ? found : `\`${command} ${found}\``));

@@ -1,149 +1,136 @@
-// The frame of the page: the present view, its update interval, and the errors of the whole page.
+// The frame: opens the page of the address, draws it when its state or data changes, and shows the age of the data.
 
-import { ask, credential, ApiError } from "./api.js";
-import { h, renew } from "./dom.js";
-import { timeOf } from "./format.js";
-import { overview } from "./overview.js";
-import { withCode } from "./parts.js";
-import { updateBadge } from "./verdict.js";
+import * as address from "./address.js";
+import { credential } from "./api.js";
+import { isPaused, pause, Source, watch } from "./data.js";
+import { h, removeSpace, renew, renewInPlace } from "./dom.js";
+import { sentence, timeOf } from "./format.js";
+import { loginForm } from "./login.js";
+import { PAGES } from "./pages.js";
+import { failed, prose } from "./parts.js";
+import { badge, VERDICT } from "./verdict.js";
 
-// Only the map is loaded immediately. Other views are loaded when they are opened.
-const VIEWS = {
-  "": () => overview,
-  table: () => overview,
-  service: async () => (await import("./service.js")).service,
-  call: async () => (await import("./service.js")).call,
-  sites: async () => (await import("./sites.js")).sites,
-  findings: async () => (await import("./findings.js")).findings,
-  explain: async () => (await import("./explain.js")).explain,
-  preview: async () => (await import("./preview.js")).preview,
-  requests: async () => (await import("./requests.js")).requests,
-};
+const [content, banner, state, pauseButton, logoutButton] = ["content", "banner", "state", "pause", "logout"].map((id) => document.getElementById(id));
 
-const content = document.getElementById("content");
-const banner = document.getElementById("banner");
-const state = document.getElementById("state");
-const pause = document.getElementById("pause");
+/** The first page of each tab, with the parameters that it had when the reader left it. */
+const tabs = new Map();
+for (const [name, { tab }] of PAGES) if (!tabs.has(tab)) tabs.set(tab, { name, parameters: {} });
 
-let view = null;
-let turn = new AbortController();
-let timer = 0;
-let paused = false;
+// Every page has the verdict, at least as the number beside "Findings".
+const verdict = new Source(VERDICT, draw);
+let place;
+let page;
+let source;
+/** How many of the two sources had data when the scroll position was last restored. */
+let restoredWith = 0;
 
-/** Parses the URL: "#/call/a/b?q=c" is the view "call" with two names. */
-function place() {
-  const [path, query] = location.hash.replace(/^#\/?/, "").split("?");
-  const [name, ...names] = path.split("/").map(decoded);
-  return { name, names, query: new URLSearchParams(query) };
-}
-
-function decoded(text) {
-  try {
-    return decodeURIComponent(text);
-  } catch {
-    return text;
-  }
-}
-
-async function show() {
-  if (location.hash === "#content") return;
-  const here = place();
-  const open = VIEWS[here.name] ?? VIEWS[""];
-  const first = view === null;
-  turn.abort();
-  turn = new AbortController();
-  const { signal } = turn;
-  const made = (await open())(here, { signal, ask: refresh });
-  if (signal.aborted) return;
-  view?.close?.();
-  view = made;
-  document.title = `${made.title} - meshd`;
-  const group = { table: "map", "": "map", service: "map", call: "map" }[here.name] ?? here.name;
-  for (const link of document.querySelectorAll("nav a")) {
-    link.toggleAttribute("aria-current", false);
-    if (link.dataset.view === group) link.setAttribute("aria-current", "page");
-  }
-  pause.hidden = !made.every;
-  state.hidden = !made.every;
-  showError(null);
-  content.replaceChildren(made.element);
-  made.shown?.();
-  // After a click on a link, the focus moves to the beginning of the new view.
-  if (!first) content.focus({ preventScroll: true });
+function open() {
+  const isFirst = !page;
+  source?.close();
+  page?.close?.();
+  place = address.read();
+  if (!PAGES.has(place.name)) place.name = "";
+  page = PAGES.get(place.name).open(place.names);
+  document.title = `${page.title} - meshd`;
+  source = new Source(page, draw);
+  source.reset(page.query?.());
+  pause(false);
+  restoredWith = 0;
+  content.replaceChildren();
   scrollTo(0, 0);
-  await refresh();
+  // After a click on a link, the focus moves to the beginning of the new page.
+  if (!isFirst) content.focus({ preventScroll: true });
+  draw();
 }
 
-async function refresh() {
-  clearTimeout(timer);
-  const { signal } = turn;
-  const made = view;
-  if (!made.refresh) return;
-  try {
-    await made.refresh(signal);
-    if (signal.aborted) return;
-    showError(null);
-    updateBadge(signal).catch(() => {}); // Where it matters, the view says so.
-    state.textContent = paused ? "Paused" : `Live, ${timeOf(Date.now() / 1000)}`;
-  } catch (error) {
-    if (signal.aborted) return;
-    if (!(error instanceof ApiError)) console.error(error);
-    showError(error);
-    state.textContent = error.status ? "Not updating" : "No connection";
+const refusal = () => [source.error, verdict.error].find((error) => error?.wantsCredential);
+
+/** @param isUpdate Whether only the data has changed, without an action of the reader. */
+function draw(isUpdate = false) {
+  const data = refusal() ? null : source.value;
+  const element = refusal()
+    ? h("div.page", { "data-key": "login" }, loginForm(refusal(), page.access, reloadAll))
+    : h(`div.${page.layout ?? "page"}`, {}, page.draw(data, verdict), withoutData());
+  const finish = () => page.drawn?.(data, verdict, isUpdate);
+  if (isUpdate) {
+    renewInPlace(content, element, finish);
+  } else {
+    removeSpace(content);
+    renew(content, element);
+    finish();
   }
-  later();
+  const loaded = data ? 1 + Boolean(verdict.value) : 0;
+  if (loaded > restoredWith) address.restoreScroll();
+  restoredWith = loaded;
+  drawTabs();
+  drawAge();
 }
 
-function later() {
-  clearTimeout(timer);
-  if (view?.every && !paused && !document.hidden) timer = setTimeout(refresh, view.every * 1000);
+function withoutData() {
+  const { value, error, isLoading } = source;
+  if (error && !error.isTemporary && !value) return failed(page.failure ?? "Cannot show this page", error);
+  if (error && !value) return h("p.waiting", {}, "This page loads as soon as the control plane responds.");
+  return !value && isLoading && h("p.waiting", {}, "Loading…");
 }
 
-/** The error message for the whole page; null if there is no error. */
-function showError(error) {
-  if (!error) return renew(banner);
-  const wants = error instanceof ApiError && error.wantsCredential;
-  // The control plane explains problems with a credential or a user.
-  const asks = wants && !credential.get() && error.code !== "untrusted_user";
-  const who = ["localhost", "127.0.0.1", "[::1]"].includes(location.hostname) ? "This console" : `At ${location.host}, this console`;
-  renew(
-    banner,
-    h("div.banner", {},
-      h("p", {}, h("strong", {}, asks ? `${who} is only available to operators.` : error.message), " ", !asks && withCode(error.mend ?? "")),
-      wants && credentialForm(),
-    ),
-  );
+function drawTabs() {
+  const current = PAGES.get(place.name).tab;
+  if (!place.names.length) tabs.get(current).parameters = { ...address.all(), scroll: "" };
+  renew(document.querySelector("nav"), [...tabs].map(([tab, { name, parameters }]) =>
+    h("a", { href: address.link([name], parameters), "aria-current": tab === current && "page" }, tab, name === "findings" && badge(verdict.value ?? []))));
 }
 
-function credentialForm() {
-  const open = !isSecureContext;
-  return h("form", { id: "credential" },
-    h("label", { for: "secret" }, "Operator credential"),
-    h("input", { id: "secret", name: "secret", type: "password", autocomplete: "off", required: true, placeholder: "meshdop1.…" }),
-    h("button.first", {}, "Log in"),
-    h("p.hint", {}, withCode("Create a credential with `meshd operator add NAME --role viewer` on the control plane's host, with `sudo` if systemd runs it. The browser stores it until you close this tab.")),
-    open && h("p.hint.warning", {}, "This connection is not encrypted, so others on the network can read the credential. Use an SSH tunnel or a TLS proxy."),
-  );
+function drawAge() {
+  const { value, error, isOld, loadedAt } = source;
+  const isShown = !refusal();
+  const time = timeOf(loadedAt / 1000);
+  const problem = error && (value || error.isTemporary) ? [sentence(error.message), error.mend].join(" ") : "";
+  const cause = problem || (isOld && (isPaused() ? "Updates are paused." : "The control plane has not sent new data yet."));
+  document.body.classList.toggle("old", isShown && isOld);
+  document.body.classList.toggle("old-verdict", verdict.isOld);
+  renew(banner, isShown && Boolean(cause) && h("p.banner", {}, isOld && h("strong", {}, `Old data, from ${time}. `), prose(cause)));
+  const isLive = isShown && Boolean(page.every);
+  const word = isPaused() ? "Paused" : error?.status === 0 ? "No connection" : error || isOld ? "Not updating" : value ? `Live, ${time}` : "";
+  renew(state, isLive && word);
+  pauseButton.hidden = !isLive;
+  pauseButton.setAttribute("aria-pressed", isPaused());
+  logoutButton.hidden = !credential.get();
 }
 
-banner.addEventListener("submit", (event) => {
-  event.preventDefault();
-  credential.set(new FormData(event.target).get("secret").trim());
-  refresh();
+/** Nothing that was loaded with another credential stays. */
+function reloadAll() {
+  verdict.reset();
+  open();
+}
+
+function saveScroll() {
+  if (restoredWith) address.saveScroll();
+}
+
+addEventListener("hashchange", open);
+addEventListener("statechange", ({ detail }) => {
+  if (detail.reload) source.reset(page.query());
+  else source.select(page.query?.());
+  draw();
 });
-
-pause.addEventListener("click", () => {
-  paused = !paused;
-  pause.setAttribute("aria-pressed", paused);
-  clearTimeout(timer);
-  if (paused) state.textContent = "Paused";
-  else refresh();
+// A click may leave the page before the scrolling has ended.
+for (const type of ["scrollend", "click"]) addEventListener(type, saveScroll, { capture: true });
+pauseButton.addEventListener("click", () => {
+  pause(!isPaused());
+  drawAge();
 });
-
+logoutButton.addEventListener("click", () => {
+  credential.forget();
+  address.draft.forget();
+  reloadAll();
+});
 document.getElementById("skip").addEventListener("click", (event) => {
   event.preventDefault();
   content.focus();
 });
-document.addEventListener("visibilitychange", () => (document.hidden ? clearTimeout(timer) : view && !paused && refresh()));
-addEventListener("hashchange", show);
-show();
+
+// The browser would restore the position before the data is there.
+history.scrollRestoration = "manual";
+verdict.reset();
+open();
+watch(drawAge);

@@ -1,9 +1,11 @@
 // The map: services are boxes, and calls are lines with a label each.
 
+import * as address from "./address.js";
 import { h, icon, named, renew } from "./dom.js";
 import * as format from "./format.js";
 import { health, isBusy, overall } from "./graph.js";
 import { layout } from "./layout.js";
+import { callAddress, incidentLink, loadOf, lockOf, onlySends, serviceAddress } from "./parts.js";
 
 const MOST_VERSIONS = 4;
 const MARGIN = 24;
@@ -12,6 +14,7 @@ const MAX_NAME_LINES = 4;
 const MANY = 36; // Calls; with more of them boxes and labels say less.
 const ZOOM = { least: 0.35, most: 1.6, comfortable: 0.9, readable: 0.75, leastFit: 0.6, largestFit: 1.15, step: 1.25 };
 const INCIDENT_HEIGHT = 26;
+const SMALLEST_FONT = 11.5; // The font size of `.map` with the browser's default settings.
 
 // The least width of a box, the size of a label, and the space between two layers.
 const SIZES = {
@@ -23,11 +26,11 @@ const SIZES = {
 /** The map in an element. It is updated with each response; positions change only with its services, its incidents, or its width. */
 export class ServiceMap {
   constructor() {
-    this.plane = h("div.plane");
+    this.plane = h("div.plane", { "data-rows": true });
     this.sheet = h("div.sheet", {}, this.plane);
-    this.element = h("div.map", { tabindex: "0", role: "region", "aria-label": "Map of services" }, this.sheet);
-    this.zoom = 0; // 0: as it fits.
-    this.leastFit = ZOOM.leastFit;
+    this.element = h("div.map", { tabindex: "0", role: "region", "aria-label": "Map of services", "data-scroll": "map" }, this.sheet);
+    // A position in the address is the reader's choice.
+    this.start = address.get("map") ? "chosen" : "0 0";
     this.known = "";
     this.lit = "";
     this.element.addEventListener("keydown", (event) => this.walk(event));
@@ -35,7 +38,7 @@ export class ServiceMap {
       this.element.addEventListener(type, (event) => this.light(event));
     }
     this.drag();
-    this.watcher = new ResizeObserver(() => this.graph && this.draw(this.graph));
+    this.watcher = new ResizeObserver(() => this.graph && this.element.isConnected && this.draw(this.graph, true));
     this.watcher.observe(this.element);
   }
 
@@ -43,24 +46,31 @@ export class ServiceMap {
     this.watcher.disconnect();
   }
 
-  draw(graph) {
+  /** With `inPlace`, the layout stays while the pointer or the focus is on a box or label. */
+  draw(latest, inPlace) {
+    const isHeld = inPlace && Boolean(this.plane.querySelector("a:hover, a:focus"));
+    const graph = isHeld ? withLayoutOf(this.graph, latest) : latest;
+    this.plane.toggleAttribute("data-held", isHeld && shapeOf(graph) !== shapeOf(latest));
     this.graph = graph;
+    this.textScale = textScale(this.element);
+    this.plane.style.setProperty("--text", this.textScale);
     const down = this.element.clientWidth < 640;
     const brief = graph.calls.length > MANY;
     const several = new Set(graph.boxes.map((box) => box.namespace)).size > 1;
     const busy = new Set(graph.calls.flatMap((call) => [call.source, call.target]));
-    const shape = JSON.stringify([down, brief, several, graph.boxes.map((box) => [box.id, box.versions.length, box.incident]), graph.calls.map((call) => call.id)]);
-    const changed = shape !== this.known;
+    const shape = JSON.stringify([down, shapeOf(graph)]);
+    const changed = shape !== this.known && !isHeld;
     if (changed) {
       this.known = shape;
       const styles = brief ? [SIZES.brief] : [SIZES.roomy, SIZES.narrow];
       this.layouts = styles.map((sizes) => place(graph, busy, { down, brief, several, sizes }));
     }
-    this.placed = this.layouts.find(({ width }) => width * ZOOM.comfortable <= this.element.offsetWidth) ?? this.layouts.at(-1);
+    if (!isHeld) this.placed = this.layouts.find(({ width }) => width * this.textScale * ZOOM.comfortable <= this.element.offsetWidth) ?? this.layouts.at(-1);
     this.element.classList.toggle("brief", brief);
     this.element.classList.toggle("narrow", this.placed.sizes === SIZES.narrow);
     renew(this.plane, lines(graph, this.placed), things(graph, this.placed, { brief, several, busy }));
     this.mark();
+    if (isHeld) return;
     this.scale();
     if (changed) this.begin();
   }
@@ -68,11 +78,12 @@ export class ServiceMap {
   /** Scroll to an incident or else to the first callers, unless the reader has scrolled. In a large mesh, they may be anywhere. */
   begin() {
     const position = () => `${this.element.scrollLeft} ${this.element.scrollTop}`;
-    if (position() !== (this.start ?? "0 0") && position() !== "0 0") return;
+    if (this.start === "chosen" || ![this.start, "0 0"].includes(position())) return;
     const incident = this.graph.boxes.find((box) => box.incident);
     if (incident) {
       const { x, y } = this.placed.boxes.get(incident.id);
-      this.element.scrollTo(x * this.shown - this.element.clientWidth / 2, y * this.shown - this.element.clientHeight / 2);
+      const scale = this.shown * this.textScale;
+      this.element.scrollTo(x * scale - this.element.clientWidth / 2, y * scale - this.element.clientHeight / 2);
     } else {
       this.scrollToCallers();
     }
@@ -87,15 +98,17 @@ export class ServiceMap {
     this.element.scrollTo({ [down ? "left" : "top"]: at * this.shown - room / 2.5 });
   }
 
-  scale(zoom = this.zoom) {
-    this.zoom = zoom;
-    const { width, height } = this.placed;
+  /** The address has a factor or "fit". Without one, the map fits if it stays readable. */
+  scale() {
+    const zoom = Number(address.get("zoom")) > 0 ? limited(Number(address.get("zoom"))) : 0;
+    const leastFit = address.get("zoom") === "fit" ? 0 : ZOOM.leastFit;
+    const [width, height] = [this.placed.width * this.textScale, this.placed.height * this.textScale];
     // On a phone, the page grows with the map, so only the width limits it.
     const grows = getComputedStyle(this.element).contain === "none";
     const room = { width: this.element.clientWidth, height: grows ? Infinity : this.element.clientHeight };
     const fit = Math.min(room.width / width, room.height / height, ZOOM.largestFit);
     // Show a readable part instead of the whole map with unreadable text.
-    this.shown = zoom || (fit >= this.leastFit ? fit : ZOOM.readable);
+    this.shown = zoom || (fit >= leastFit ? fit : ZOOM.readable);
     const [across, down] = [width * this.shown, height * this.shown];
     this.sheet.style.width = `${across}px`;
     this.sheet.style.height = `${down}px`;
@@ -106,9 +119,9 @@ export class ServiceMap {
 
   /** Zoom in or out; 0 fits the whole map into the window, however small it becomes. */
   step(direction) {
-    if (!direction) this.leastFit = 0;
-    const zoom = direction ? Math.min(ZOOM.most, Math.max(ZOOM.least, this.shown * ZOOM.step ** direction)) : 0;
-    this.scale(zoom);
+    if (!this.placed) return;
+    address.set({ zoom: direction ? limited(this.shown * ZOOM.step ** direction).toFixed(2) : "fit" });
+    this.scale();
   }
 
   /** Highlights the calls of the service under the pointer or with the focus. */
@@ -166,6 +179,26 @@ export class ServiceMap {
     });
     for (const type of ["pointerup", "pointercancel"]) this.element.addEventListener(type, () => (from = null));
   }
+}
+
+const limited = (zoom) => Math.min(ZOOM.most, Math.max(ZOOM.least, zoom));
+
+/** What decides the layout. */
+const shapeOf = ({ boxes, calls }) => JSON.stringify([boxes.map((box) => [box.id, box.versions.length, box.incident]), calls.map((call) => call.id).sort()]);
+
+/** The latest figures in the boxes and calls that are shown. */
+function withLayoutOf(shown, latest) {
+  const found = new Map([...latest.boxes, ...latest.calls].map((each) => [each.id, each]));
+  const renewed = (old) => (found.has(old.id) ? { ...found.get(old.id), gone: false } : { ...old, gone: true });
+  const withRows = (old, box = renewed(old)) => ({
+    ...box, incident: old.incident, versions: old.versions.map((version) => box.versions.find(({ id }) => id === version.id) ?? version),
+  });
+  return { boxes: shown.boxes.map((box) => withRows(box)), calls: shown.calls.map(renewed) };
+}
+
+/** By how much the browser's settings enlarge the map's smallest text. The whole map grows by this factor. */
+function textScale(element) {
+  return Math.max(1, parseFloat(getComputedStyle(element).fontSize) / SMALLEST_FONT);
 }
 
 const versionsOf = (box) => (box.versions.length > 1 ? box.versions.slice(0, MOST_VERSIONS) : []);
@@ -243,7 +276,7 @@ function lines(graph, placed) {
     });
   });
   const { width, height } = placed;
-  return h("svg.lines", { "data-key": "lines", width, height, viewBox: `0 0 ${width} ${height}`, "aria-hidden": "true" }, drawn);
+  return h("svg.lines", { "data-key": "lines", style: { width: scaled(width), height: scaled(height) }, viewBox: `0 0 ${width} ${height}`, "aria-hidden": "true" }, drawn);
 }
 
 /** A curve from box to box through all points, with straight ends. */
@@ -268,9 +301,9 @@ function curve(call, placed) {
 
 const round = ({ x, y }) => `${x.toFixed(1)},${y.toFixed(1)}`;
 
-const at = ({ x, y, width, height }) => ({
-  left: `${(x - width / 2).toFixed(1)}px`, top: `${(y - height / 2).toFixed(1)}px`, width: `${width}px`, height: `${height}px`,
-});
+const scaled = (length) => `calc(${length.toFixed(1)}px * var(--text))`;
+
+const at = ({ x, y, width, height }) => ({ left: scaled(x - width / 2), top: scaled(y - height / 2), width: scaled(width), height: scaled(height) });
 
 /** Each service, followed by its calls: the order for the tab key and screen readers. */
 function things(graph, placed, how) {
@@ -286,19 +319,13 @@ function things(graph, placed, how) {
   const quiet = graph.boxes.some((box) => !how.busy.has(box.id));
   return [
     rows,
-    quiet && h("p.quiet", { "data-key": "quiet", style: { top: `${placed.quiet}px` } }, "No traffic in this period"),
+    quiet && h("p.quiet", { "data-key": "quiet", style: { top: scaled(placed.quiet) } }, "No traffic in this period"),
   ];
-}
-
-/** The link from a service to the entry of its incident. */
-export function incidentLink(box, attributes = {}) {
-  const href = `#/findings/${encodeURIComponent(box.id)}`;
-  return h("a.incident", { href, "aria-label": `Incident at ${box.name}`, ...attributes }, icon("warning"), "Incident");
 }
 
 /** It covers the top of the box, because a link cannot contain another one. */
 function incidentMark(box, placed) {
-  const style = { ...at(placed.boxes.get(box.id)), height: `${INCIDENT_HEIGHT}px` };
+  const style = { ...at(placed.boxes.get(box.id)), height: scaled(INCIDENT_HEIGHT) };
   return incidentLink(box, { "data-key": `incident ${box.id}`, style });
 }
 
@@ -308,9 +335,9 @@ function boxOf(box, placed, { brief, several, busy }) {
   const failing = lostOf(box);
   const where = box.namespace ? ` in ${box.namespace}` : "";
   const load = onlySends(box) ? `sends ${format.spokenRate(box.calls)}` : format.spokenLoad(box);
-  return h(`a.box.${state}.${busy.has(box.id) ? box.kind : "silent"}${box.beside ? ".beside" : ""}${box.incident ? ".marked" : ""}`, {
+  return h(`a.box.${state}.${busy.has(box.id) ? box.kind : "silent"}${box.beside ? ".beside" : ""}${box.incident ? ".marked" : ""}${box.gone ? ".gone" : ""}`, {
     "data-key": box.id,
-    href: `#/service/${encodeURIComponent(box.id)}`,
+    href: serviceAddress(box.id),
     "aria-label": `${box.name}, ${KINDS[box.kind] ?? "service"}${where}: ${box.problem?.text ?? load}${failing}`,
     title: format.readable(box.host) || box.name,
     style: at(placed.boxes.get(box.id)),
@@ -324,12 +351,10 @@ function boxOf(box, placed, { brief, several, busy }) {
   );
 }
 
-const onlySends = (box) => !isBusy(box) && box.calls > 0;
-
 /** The load of a service, and what fails. Smaller boxes have room for only one of them. */
 function figuresOf(box, sizes) {
   if (box.problem) return h("strong", {}, sizes === SIZES.roomy && box.problem.level === "error" ? box.problem.text : box.problem.short);
-  const load = onlySends(box) ? `sends ${format.rate(box.calls)}` : format.load(box);
+  const load = loadOf(box);
   if (!box.errors && !box.refused) return load;
   const lost = box.errors ? `${format.percent(box.errors)} errors` : `${format.percent(box.refused)} refused`;
   return [sizes === SIZES.roomy && `${load} `, h("strong", {}, lost)];
@@ -341,15 +366,6 @@ const KINDS = { gateway: "gateway", outside: "outside the mesh", unknown: "calle
 const lostOf = ({ errors, refused }) =>
   [[errors, "failed"], [refused, "refused"]].map(([share, how]) => (share > 0 ? `, ${format.percent(share)} ${how}` : "")).join("");
 
-/** How calls are protected: the icon ("" if there is no data), and the same in words. */
-export function lockOf({ mutual_tls: mutual, tls, tls_unknown: unknown }) {
-  if (unknown) return { lock: "", text: "TLS unknown" };
-  if (mutual > 0.999) return { lock: "locked", text: "mutual TLS" };
-  if (mutual + tls > 0.999) return { lock: "encrypted", text: "TLS" };
-  if (mutual + tls > 0) return { lock: "mixed", text: tls ? "partly TLS" : "partly mutual TLS" };
-  return { lock: "open", text: "no mutual TLS" };
-}
-
 function labelOf(call, names, placed, { brief }) {
   const state = stateOf(call);
   const tcp = call.protocol === "tcp";
@@ -360,7 +376,7 @@ function labelOf(call, names, placed, { brief }) {
   const size = { ...placed.calls.get(call.id).label, ...placed.label };
   const lost = call.errors > 0 ? ["failed", call.errors] : call.refused > 0 && ["refused", call.refused];
   const figure = lost ? h("strong", {}, icon(lost[0]), format.percent(lost[1])) : tcp ? "TCP" : call.p50_ms > 0 && format.milliseconds(call.p50_ms);
-  return h(`a.call.${state}`, { "data-key": call.id, href: `#/call/${call.id}`, "aria-label": description, title: description, style: at(size) },
+  return h(`a.call.${state}${call.gone ? ".gone" : ""}`, { "data-key": call.id, href: callAddress(call), "aria-label": description, title: description, style: at(size) },
     h("span", {}, h("span.load", {}, lock && icon(lock), !(brief && lost) && format.load(call)), !(brief && !lost) && figure),
   );
 }

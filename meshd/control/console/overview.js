@@ -1,80 +1,80 @@
 // The first page: the health of the mesh, and the mesh as a map or a table.
 
-import { ask } from "./api.js";
-import { h, icon, named, renew } from "./dom.js";
+import * as address from "./address.js";
+import { periodControl, searchControl, selectControl } from "./controls.js";
+import { h, icon, named } from "./dom.js";
 import * as format from "./format.js";
 import { filtered, health, services, withIncidents } from "./graph.js";
 import { ServiceMap } from "./map.js";
-import { callTable, errorShare, instanceSummary, refusedShare, serviceCell, table } from "./parts.js";
+import { incidentLink, instanceSummary, partial, serviceLink } from "./parts.js";
+import { callTable, table, TRAFFIC } from "./table.js";
 import { incidentPlaces, verdictPanel } from "./verdict.js";
 
-const TIMES = [[60, "last minute"], [600, "last 10 minutes"], [3600, "last hour"]];
+const DATA = {
+  every: 5,
+  query: address.period,
+  load: async (ask, { seconds }) => services(await ask(`debug/graph?seconds=${seconds}`)),
+};
 
-// The filters keep their values when another view is shown.
-const chosen = { text: "", namespace: "", seconds: 60 };
+const select = (graph, verdict) => graph && filtered(withIncidents(graph, incidentPlaces(verdict.value ?? [])), address.get("filter"), address.get("namespace"));
 
-export function overview({ name }, { ask: refresh }) {
-  const asTable = name === "table";
-  const map = asTable ? null : new ServiceMap();
-  const field = h("input", { type: "search", id: "filter", placeholder: "Filter by name", value: chosen.text, autocomplete: "off", spellcheck: "false" });
-  const namespaces = h("select", { id: "namespace" }, h("option", { value: "" }, "All namespaces"));
-  const times = h("select", { id: "seconds" }, TIMES.map(([value, text]) => h("option", { value, selected: value === chosen.seconds }, text)));
-  const summary = h("p.summary");
-  const body = h("div", { class: asTable ? "tables" : "stage" }, map?.element);
-  let graph = null;
-  let places = new Set();
-  const verdict = verdictPanel((lines) => {
-    places = incidentPlaces(lines);
-    draw();
-  });
+/** The address of the map or the table, with the same filters. */
+const viewLink = (...parts) => address.link(parts, { filter: address.get("filter"), namespace: address.get("namespace") });
 
-  function draw() {
-    if (!graph) return;
-    const all = [...new Set(graph.boxes.map((box) => box.namespace))].filter(Boolean).sort();
-    renew(namespaces, h("option", { value: "" }, "All namespaces"), all.map((each) => h("option", { value: each }, each)));
-    namespaces.value = all.includes(chosen.namespace) ? chosen.namespace : "";
-    const shown = filtered(withIncidents(graph, places), chosen.text, namespaces.value);
-    renew(summary, sums(graph, shown));
-    if (!shown.boxes.length) {
-      body.replaceChildren(empty(graph));
-    } else if (map) {
-      if (!map.element.isConnected) body.replaceChildren(map.element);
-      map.draw(shown);
-    } else {
-      renew(body, tables(shown));
-    }
-  }
+export function mapPage() {
+  const map = new ServiceMap();
+  const zoom = (way, text, label) => h("button", { type: "button", "aria-label": label, on: { click: () => map.step(way) } }, text);
+  return {
+    ...DATA,
+    title: "Map",
+    layout: "whole",
+    draw(graph, verdict) {
+      const shown = select(graph, verdict);
+      return [
+        h("h1.unseen", {}, "Map of services"),
+        verdictPanel(verdict),
+        tools("Map", graph, shown, h("div.zoom", { role: "group", "aria-label": "Zoom" }, zoom(-1, "−", "Zoom out"), zoom(0, "Fit", "Fit to window"), zoom(1, "+", "Zoom in"))),
+        graph && (shown.boxes.length ? [h("div.stage", { id: "stage", "data-own": true }), legend()] : empty(graph)),
+      ];
+    },
+    drawn(graph, verdict, inPlace) {
+      const stage = document.getElementById("stage");
+      if (!stage) return;
+      if (!map.element.isConnected) stage.append(map.element);
+      map.draw(select(graph, verdict), inPlace);
+    },
+    close: () => map.close(),
+  };
+}
 
-  const zoom = (way, text, label) => h("button", { type: "button", "aria-label": label, on: { click: () => map.placed && map.step(way) } }, text);
-  field.addEventListener("input", () => ((chosen.text = field.value), draw()));
-  namespaces.addEventListener("change", () => ((chosen.namespace = namespaces.value), draw()));
-  times.addEventListener("change", () => ((chosen.seconds = Number(times.value)), refresh()));
-  const element = h("section", { class: asTable ? null : "whole" },
-    h("h1.unseen", {}, asTable ? "Services and calls" : "Map of services"),
-    verdict.element,
+export const tablePage = () => ({
+  ...DATA,
+  title: "Services",
+  layout: "wide",
+  draw(graph, verdict) {
+    const shown = select(graph, verdict);
+    return [
+      h("h1.unseen", {}, "Services and calls"),
+      verdictPanel(verdict),
+      tools("Table", graph, shown),
+      graph && (shown.boxes.length ? h("div.tables", {}, tables(shown)) : empty(graph)),
+    ];
+  },
+});
+
+function tools(view, graph, shown, more) {
+  const namespaces = [address.get("namespace"), ...(graph?.boxes ?? []).map((box) => box.namespace)].filter(Boolean).sort();
+  return [
     h("div.tools", {},
       h("div.choice", { role: "group", "aria-label": "View" },
-        h("a", { href: "#/", "aria-current": !asTable && "true" }, "Map"), h("a", { href: "#/table", "aria-current": asTable && "true" }, "Table")),
-      h("label.unseen", { for: "filter" }, "Filter by name"), field,
-      h("label.unseen", { for: "namespace" }, "Namespace"), namespaces,
-      h("label.unseen", { for: "seconds" }, "Period"), times,
-      summary,
-      map && h("div.zoom", { role: "group", "aria-label": "Zoom" }, zoom(-1, "−", "Zoom out"), zoom(0, "Fit", "Fit to window"), zoom(1, "+", "Zoom in")),
-    ),
-    body,
-    map && legend(),
-  );
-  return {
-    title: asTable ? "Services" : "Map",
-    element,
-    every: 5,
-    close: () => map?.close(),
-    async refresh(signal) {
-      verdict.refresh(signal);
-      graph = services(await ask(`debug/graph?seconds=${chosen.seconds}`, { signal }));
-      draw();
-    },
-  };
+        h("a", { href: viewLink(), "aria-current": view === "Map" && "true" }, "Map"), h("a", { href: viewLink("table"), "aria-current": view === "Table" && "true" }, "Table")),
+      searchControl("filter", "Filter by name"),
+      selectControl("namespace", "Namespace", new Map([["", "All namespaces"], ...namespaces.map((each) => [each, each])])),
+      periodControl(),
+      h("p.summary", {}, graph && sums(graph, shown)),
+      more),
+    graph?.leftOut > 0 && partial(`${format.count(graph.leftOut, "call")} omitted, because the mesh has more than the control plane stores.`),
+  ];
 }
 
 const legend = () => h("p.legend", {},
@@ -103,9 +103,8 @@ function sums(graph, shown) {
   return [
     boxCounts(graph, shown),
     graph.silent > 0 && `, ${format.count(graph.silent, "proxy", "proxies")} without traffic`,
-    graph.leftOut > 0 && `, ${format.count(graph.leftOut, "call")} omitted`,
-    down > 0 && [", ", h("a.bad", { href: "#/table" }, `${format.number(down)} without a working instance`)],
-    bad > 0 && [", ", h("a.bad", { href: "#/table" }, format.count(bad, "failing call"))],
+    down > 0 && [", ", h("a.bad", { href: viewLink("table") }, `${format.number(down)} without a working instance`)],
+    bad > 0 && [", ", h("a.bad", { href: viewLink("table") }, format.count(bad, "failing call"))],
   ];
 }
 
@@ -120,12 +119,16 @@ function empty(graph) {
 
 function tables({ boxes, calls }) {
   const names = new Map(boxes.map((box) => [box.id, box.name]));
-  const worst = (one, other) => other.errors - one.errors || other.refused - one.refused || other.rate - one.rate;
+  // Rates change all the time, so they do not decide the order.
+  const worst = (one, other) => other.errors - one.errors || other.refused - one.refused || one.id.localeCompare(other.id);
   return [
-    table("Services", ["Service", "Namespace", "Versions", "Instances", "#Requests", "#Errors", "#Refused", "#p50", "#p99"], [...boxes].sort(worst).map((box) => [
-      serviceCell(box), named(box.namespace), box.versions.filter((each) => each.version).map((each, at) => [at ? ", " : "", named(each.version)]),
-      instanceSummary(box), format.load(box), errorShare(box), refusedShare(box), format.latency(box.p50_ms), format.latency(box.p99_ms),
-    ])),
+    table({ name: "Services", rows: [...boxes].sort(worst), key: (box) => box.id, columns: [
+      ["Service", (box) => [serviceLink(box), box.incident && [" ", incidentLink(box)]]],
+      ["Namespace", (box) => named(box.namespace)],
+      ["Versions", (box) => box.versions.filter((each) => each.version).map((each, at) => [at ? ", " : "", named(each.version)])],
+      ["Instances", instanceSummary],
+      ...TRAFFIC,
+    ] }),
     calls.length
       ? callTable("Calls", [...calls].sort(worst), names)
       : h("section.card", {}, h("h2", {}, "Calls"), h("p", {}, "No traffic in this period. Select a longer one, or check that your applications send requests through their sidecars.")),

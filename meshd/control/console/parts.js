@@ -1,21 +1,34 @@
-// Components for several views: figures, tables and links.
+// Components for several pages: texts, cards, figures and links.
 
+import { link } from "./address.js";
 import { h, icon, named } from "./dom.js";
 import * as format from "./format.js";
-import { health, LEVELS } from "./graph.js";
-import { incidentLink, lockOf } from "./map.js";
+import { health, isBusy, LEVELS } from "./graph.js";
 
-/** Formats text between backquotes as code. */
-export const withCode = (text) => text.split("`").map((part, at) => (at % 2 ? h("code", {}, part) : part));
+/** A message, with the text between backquotes as code. */
+export const prose = (text) => named(text.split(/`([^`]+)`/).map((part, at) => (at % 2 ? h("code", {}, part) : part)));
+
+/** The heading of a page, with a short text and controls beside it. */
+export const heading = (title, text, ...controls) => h("header.title", {}, h("h1", {}, title), Boolean(text) && h("p", {}, text), controls);
+
+/** Says that data is incomplete: a period is shorter than the chosen one, or a list was cut. */
+export const partial = (text) => h("p.partial", { role: "note" }, icon("warning"), " ", prose(text));
+
+/** A finding about a resource, with its file and line. */
+export const findingLine = ({ level, origin, reference, message }) =>
+  h("p", {}, h(`span.level.${{ Error: "bad", Warning: "fair" }[level] ?? "note"}`, {}, level), " ",
+    Boolean(reference) && [h("span.code.place", {}, named(reference)), " "], Boolean(origin) && [named(origin), ": "], prose(message));
 
 /** A card with an error of the control plane. */
-export const failed = (title, error) => h("section.card.finding.bad", {}, h("h2", {}, title), h("p", {}, withCode(error.message), " ", error.mend && withCode(error.mend)));
+export const failed = (title, { message, mend, findings = [] }) =>
+  h("section.card.finding.bad", { "data-key": "failed" }, h("h2", {}, title), h("p", {}, prose(message)), findings.map(findingLine), Boolean(mend) && h("p.hint", {}, prose(mend)));
 
 /** The reasons for which the control plane could not tell a result. Each has `missing` and `hint`. */
-export const unknownReasons = (reasons) => reasons.map(({ missing, hint }) => h("p", {}, withCode(`${missing}; ${hint}`)));
+export const unknownReasons = (reasons) => reasons.map(({ missing, hint }) => h("p", {}, prose(`${missing}; ${hint}`)));
 
 /** A card with a result that is unknown. */
-export const unknown = (title, reasons, ...more) => h("section.card.finding.uncertain", {}, h("h2", {}, `Unknown: ${title}`), unknownReasons(reasons), more);
+export const unknown = (title, reasons, ...more) =>
+  h("section.card.finding.uncertain", { "data-key": `unknown ${title}` }, h("h2", {}, `Unknown: ${title}`), unknownReasons(reasons), more);
 
 export const figure = (name, value, state = "") => h("div", { class: state || null }, h("dt", {}, name), h("dd", {}, value));
 
@@ -36,6 +49,15 @@ export function figures(measured, ...more) {
   );
 }
 
+/** How calls are protected: the icon ("" if there is no data), and the same in words. */
+export function lockOf({ mutual_tls: mutual, tls, tls_unknown: unknown }) {
+  if (unknown) return { lock: "", text: "TLS unknown" };
+  if (mutual > 0.999) return { lock: "locked", text: "mutual TLS" };
+  if (mutual + tls > 0.999) return { lock: "encrypted", text: "TLS" };
+  if (mutual + tls > 0) return { lock: "mixed", text: tls ? "partly TLS" : "partly mutual TLS" };
+  return { lock: "open", text: "no mutual TLS" };
+}
+
 export function protection(call) {
   const { lock, text } = lockOf(call);
   return lock ? h(`span.${lock}`, {}, icon(lock), text) : text;
@@ -50,43 +72,10 @@ export const refusedShare = (measured) => h(`span.${health(0, measured.refused)}
 /** Whether the instances of a service work, in the words of the control plane. */
 export const instanceSummary = ({ summary }) => summary && h(`span.${LEVELS[summary.level]}`, {}, summary.text);
 
-/**
- * A table. On a phone, each row is a block in which the cells have the names of their columns.
- *
- * @param name What it is a table of.
- * @param heads Names of columns; one that begins with "#" has numbers.
- * @param rows Lists of cells.
- * @param notes Paragraphs below the rows.
- */
-export function table(name, heads, rows, ...notes) {
-  const numeric = heads.map((head) => head.startsWith("#"));
-  const labels = heads.map((head) => head.replace("#", ""));
-  return h("div.scrolled", { tabindex: "0", role: "region", "aria-label": name },
-    h("table", {},
-      h("caption", {}, name),
-      h("thead", {}, h("tr", {}, heads.map((head, at) => h(`th${numeric[at] ? ".number" : ""}`, { scope: "col" }, labels[at])))),
-      h("tbody", {}, rows.map((cells) =>
-        h("tr", {}, cells.map((cell, at) => (at ? h(`td${numeric[at] ? ".number" : ""}`, { "data-label": labels[at] }, cell) : h("th", { scope: "row" }, cell)))))),
-    ),
-    notes,
-  );
-}
+export const onlySends = (box) => !isBusy(box) && box.calls > 0;
 
-const wait = (milliseconds) => (milliseconds ? `wait ${format.milliseconds(milliseconds)}` : "");
-
-/** A table of calls. */
-export function callTable(name, calls, names) {
-  const heads = ["Call", "#Requests", "#Errors", "#Refused", "#p50", "#p99", "Encryption"];
-  return table(name, heads, calls.map((call) => [
-    h("a", { href: `#/call/${call.id}` }, named(names.get(call.source)), " → ", named(names.get(call.target))),
-    format.load(call),
-    errorShare(call),
-    refusedShare(call),
-    call.protocol === "tcp" ? wait(call.wait_p50_ms) : format.latency(call.p50_ms),
-    call.protocol === "tcp" ? wait(call.wait_p99_ms) : format.latency(call.p99_ms),
-    protection(call),
-  ]));
-}
+/** The load of a service, or what it sends if nobody calls it. */
+export const loadOf = (box) => (onlySends(box) ? `sends ${format.rate(box.calls)}` : format.load({ rate: 0, ...box }));
 
 /** When a certificate expires. */
 export function expiry(until, now) {
@@ -94,7 +83,12 @@ export function expiry(until, now) {
   return h(left > 0 ? "span" : "span.bad", {}, left > 0 ? `${format.dateOf(until)} (in ${format.duration(left)})` : `${format.dateOf(until)} (expired)`);
 }
 
-export const serviceLink = (box) => h("a", { href: `#/service/${encodeURIComponent(box.id)}` }, named(box.name));
+export const serviceAddress = (id) => link(["service", id]);
 
-/** The link to a service, and to its incident if it has one. */
-export const serviceCell = (box) => [serviceLink(box), box.incident && [" ", incidentLink(box)]];
+export const callAddress = (call) => link(["call", call.source, call.target]);
+
+export const serviceLink = (box) => h("a", { href: serviceAddress(box.id) }, named(box.name));
+
+/** The link from a service to the entry of its incident. */
+export const incidentLink = (box, attributes = {}) =>
+  h("a.incident", { href: link(["findings", box.id]), "aria-label": `Incident at ${box.name}`, ...attributes }, icon("warning"), "Incident");

@@ -1,15 +1,17 @@
 // The last requests of every proxy, and the details of one. The audit log records who reads them.
 
-import { ask, credential, ApiError } from "./api.js";
-import { h, named, renew } from "./dom.js";
+import * as address from "./address.js";
+import { disclosure, periodControl, searchControl, selectControl } from "./controls.js";
+import { h, named } from "./dom.js";
 import * as format from "./format.js";
-import { table, unknown, withCode } from "./parts.js";
+import { heading, partial, prose, unknown } from "./parts.js";
+import { table } from "./table.js";
 
 const EVERY = 2;
 const LONG = 7 * 86400;
-
-// The filters keep their values when another view is shown.
-const chosen = { proxy: "", status: "", path: "" };
+const MAX_ROWS = 100;
+const STATUSES = { "": "All statuses", "5xx": "5xx", "4xx": "4xx", "3xx": "3xx", "2xx": "2xx" };
+const ACCESS = { role: "editor", title: "Only editors can see requests", reason: "Requests may contain personal data. The audit log records who reads them." };
 
 const began = ({ record }) => record.ended - record.duration_ms / 1000;
 
@@ -39,72 +41,34 @@ function stateOf(record) {
 const statusOf = (record) => h(`span.${stateOf(record) || "plain"}`, {},
   record.method ? String(record.status || "no response") : "connection", record.flags.length > 0 && ` ${record.flags.join(",")}`);
 
-export function requests({ names: [id] }, { ask: refresh }) {
-  return id ? requestView(id) : list(refresh);
-}
+export const requests = ([id]) => (id ? requestPage(id) : list());
 
-/** The instructions if the right is missing, or the control plane does not support this. */
-function refusal(error) {
-  if (!(error instanceof ApiError)) throw error;
-  if (error.status === 404 || error.status === 405) {
-    return h("section.card", {}, h("h2", {}, "This control plane does not show requests"), h("p", {}, withCode("Run `meshd tap` on each host to see its proxies' requests.")));
-  }
-  if (!error.wantsCredential) throw error;
-  return h("section.card", {},
-    h("h2", {}, "Only editors can see requests"),
-    h("p", {}, "Requests may contain personal data. The audit log records who reads them."),
-    h("p", {}, withCode("Run `meshd operator add NAME --role editor` on the control plane host, and enter the credential that it prints:")),
-    h("form.credential", { id: "editor" },
-      h("label", { for: "secret" }, "Editor credential"),
-      h("input", { id: "secret", name: "secret", type: "password", autocomplete: "off", required: true, placeholder: "meshdop1.…" }),
-      h("button.first", {}, "Log in"),
-      h("p.hint", {}, "The browser stores it until you close this tab.")),
-    credential.get() && h("p.fair", {}, error.message),
-  );
-}
+/** Proxies record a path as it was sent, with all other characters encoded. */
+const encoded = (path) => path.toWellFormed().replace(/[^!-~]+/g, encodeURIComponent);
 
-function listens(element, refresh) {
-  element.addEventListener("submit", (event) => {
-    event.preventDefault();
-    credential.set(new FormData(event.target).get("secret").trim());
-    refresh();
-  });
-}
-
-function list(refresh) {
-  const body = h("div.rows");
-  // The last rejected credential. It is not sent again.
-  let refused = null;
-  const element = h("div.page", {});
-  const field = (name, label, placeholder) => [
-    h("label.unseen", { for: `of-${name}` }, label),
-    h("input", { id: `of-${name}`, type: "search", placeholder, value: chosen[name], autocomplete: "off", spellcheck: "false", on: { change: (event) => ((chosen[name] = event.target.value.trim()), refresh()) } }),
-  ];
-  const statuses = [["", "All statuses"], ["5xx", "5xx"], ["4xx", "4xx"], ["3xx", "3xx"], ["2xx", "2xx"]];
-  const status = h("select", { id: "of-status", on: { change: (event) => ((chosen.status = event.target.value), refresh()) } },
-    statuses.map(([value, text]) => h("option", { value, selected: value === chosen.status }, text)));
-  const filters = h("div.filters", {}, field("proxy", "Service or proxy", "Service"), h("label.unseen", { for: "of-status" }, "Status"), status, field("path", "Path", "/path"));
-  element.append(h("header.title", {}, h("h1", {}, "Requests"), h("p", {}, "Recent requests from all proxies, without headers or bodies.")), filters, body);
-  listens(element, () => ((refused = null), refresh()));
-  return {
-    title: "Requests",
-    element,
-    every: EVERY,
-    async refresh(signal) {
-      if (refused === credential.get()) return;
-      const asked = { proxies: chosen.proxy ? [chosen.proxy] : [], status: chosen.status, path: chosen.path, since: 60, limit: 100 };
-      try {
-        renew(body, rows(await ask("debug/requests", { body: asked, signal })));
-        filters.hidden = false;
-      } catch (error) {
-        if (signal.aborted) throw error;
-        renew(body, refusal(error));
-        filters.hidden = true;
-        refused = credential.get();
-      }
-    },
-  };
-}
+const list = () => ({
+  title: "Requests",
+  access: ACCESS,
+  failure: "Cannot show these requests",
+  every: EVERY,
+  query: () => ({
+    proxies: [address.get("service").trim()].filter(Boolean),
+    status: address.choice("status", STATUSES),
+    path: encoded(address.get("path").trim()),
+    since: address.period().seconds,
+    limit: MAX_ROWS,
+  }),
+  load: (ask, body) => ask("debug/requests", { body }),
+  draw: (answer) => [
+    heading("Requests", "Recent requests from all proxies, without headers or bodies."),
+    h("div.filters", {},
+      searchControl("service", "Service or proxy", { placeholder: "Service", waits: true }),
+      selectControl("status", "Status", STATUSES),
+      searchControl("path", "Path", { placeholder: "/path", waits: true }),
+      periodControl()),
+    answer && rows(answer),
+  ],
+});
 
 /** Why the records of some proxies are missing. */
 function missingRecords({ asked, silent, older, not_recording: notRecording = [] }) {
@@ -126,44 +90,49 @@ function hasGap(hops) {
   return senders.length > receivers.length || (records[0].mtls && records[0].direction === "inbound");
 }
 
+/** A proxy numbers its records, each worker on its own. */
+const keyOf = ({ proxy, record }) => `${proxy.name}/${record.worker}/${record.number}/${record.direction}`;
+
+const COLUMNS = [
+  ["Time", ({ record }) => h("span.code.proxy", {}, format.timeOf(record.ended)), ({ record }) => record.ended],
+  ["Status", ({ record }) => statusOf(record)],
+  ["Request", ({ proxy, record }) => (record.id ? h("a", { href: address.link(["requests", record.id]) }, named(what(proxy, record))) : named(what(proxy, record)))],
+  ["Proxy", ({ proxy }) => h("span.proxy", {}, named(proxy.workload || proxy.name))],
+  ["Direction", ({ record }) => record.direction],
+  ["#Duration", ({ record }) => format.milliseconds(record.duration_ms), ({ record }) => record.duration_ms],
+];
+
 function rows(answer) {
   const found = flat(answer).sort((one, other) => other.record.ended - one.record.ended);
   const reasons = missingRecords(answer);
+  const { text: period } = address.period();
   return [
+    answer.more && partial(`Only the latest ${format.number(found.length)} requests are shown. Use the filters to see others.`),
     found.length
-      ? table("Last minute", ["Time", "Status", "Request", "Proxy", "Direction", "#Duration"], found.map(({ proxy, record }) => [
-        h("span.code", {}, format.timeOf(record.ended)), statusOf(record),
-        record.id ? h("a", { href: `#/requests/${encodeURIComponent(record.id)}` }, named(what(proxy, record))) : named(what(proxy, record)),
-        h("span.proxy", {}, named(proxy.workload || proxy.name)), record.direction, format.milliseconds(record.duration_ms),
-      ]))
-      : h("section.card", {}, h("p", {}, Object.values(chosen).some(Boolean)
-        ? "No request in the last minute matches the filters."
-        : "No requests in the last minute. Send one through a sidecar or gateway, and it appears here.")),
+      ? table({ name: `Requests in the ${period}`, rows: found, key: keyOf, columns: COLUMNS })
+      : h("section.card", {}, h("p", {}, ["service", "status", "path"].some(address.get)
+        ? `No request in the ${period} matches the filters.`
+        : `No requests in the ${period}. Send one through a sidecar or gateway, and it appears here.`)),
     reasons.length > 0 && unknown("requests may be missing", reasons),
   ];
 }
 
-function requestView(id) {
-  const element = h("div.page", {}, h("h1", {}, "Request"));
-  const view = { title: "Request", element };
-  view.refresh = async (signal) => {
-    try {
-      const answer = await ask("debug/requests", { body: { id, since: LONG, limit: 1000 }, signal });
-      const hops = flat(answer).sort((one, other) => began(one) - began(other) || (one.record.direction === "inbound") - (other.record.direction === "inbound"));
-      const reasons = missingRecords(answer);
-      renew(element, hops.length ? hopDetails(hops, hasGap(hops) ? reasons : []) : forgotten(id, reasons));
-    } catch (error) {
-      if (signal.aborted) throw error;
-      renew(element, h("h1", {}, "Request"), refusal(error));
-    }
-  };
-  listens(element, () => view.refresh(new AbortController().signal));
-  return view;
-}
+const requestPage = (id) => ({
+  title: "Request",
+  access: ACCESS,
+  failure: "Cannot show this request",
+  load: (ask) => ask("debug/requests", { body: { id, since: LONG, limit: 1000 } }),
+  draw(answer) {
+    if (!answer) return heading("Request");
+    const hops = flat(answer).sort((one, other) => began(one) - began(other) || (one.record.direction === "inbound") - (other.record.direction === "inbound"));
+    const reasons = missingRecords(answer);
+    return hops.length ? hopDetails(hops, hasGap(hops) ? reasons : []) : forgotten(id, reasons);
+  },
+});
 
 const forgotten = (id, reasons) => [
-  h("h1", {}, "Request"),
-  reasons.length ? unknown("no proxy that could be asked has this request", reasons) : h("section.card", {}, h("p", {}, "No proxy has a record of ", h("span.code", {}, named(id)), ". Each proxy keeps only its last few hundred requests."), h("a", { href: "#/requests" }, "Show recent requests")),
+  heading("Request"),
+  reasons.length ? unknown("no proxy that could be asked has this request", reasons) : h("section.card", {}, h("p", {}, "No proxy has a record of ", h("span.code", {}, named(id)), ". Each proxy keeps only its last few hundred requests."), h("a", { href: address.link(["requests"]) }, "Show recent requests")),
 ];
 
 function hopDetails(hops, missing) {
@@ -173,12 +142,12 @@ function hopDetails(hops, missing) {
   const deciding = [...new Map(reasons.map((each) => [each.join(), each])).values()];
   const whole = { begin: began(hops[0]), end: Math.max(...hops.map(({ record }) => record.ended)) };
   return [
-    h("header.title", {}, h("h1", {}, named(what(hops[0].proxy, first))), h("p.code", {}, named(first.id))),
+    heading(named(what(hops[0].proxy, first)), h("span.code", {}, named(first.id))),
     h(`section.card.finding.${stateOf(first) || (deciding.length ? "fair" : missing.length ? "uncertain" : "good")}`, {},
       h("h2", {}, statusOf(first), ` after ${format.milliseconds(first.duration_ms)}`),
-      deciding.map(([proxy, reason]) => h("p", {}, h("strong", {}, named(proxy)), ": ", named(format.readable(reason))))),
+      deciding.map(([proxy, reason]) => h("p", {}, h("strong", {}, named(proxy)), ": ", prose(format.readable(reason))))),
     missing.length > 0 && unknown("a part of the request's path is missing", missing),
-    h("ol.card.hops", {}, hops.map((hop) => h("li", {}, hopOf(hop, whole)))),
+    h("ol.card.hops", { "data-rows": true }, hops.map((hop) => h("li", { "data-key": keyOf(hop) }, hopOf(hop, whole)))),
   ];
 }
 
@@ -191,12 +160,12 @@ function hopOf(hop, { begin, end }) {
   const bar = h(`span.bar.${stateOf(record) || "plain"}`, {
     style: { "margin-inline-start": share(began(hop) - begin), width: share(record.duration_ms / 1000) },
   });
-  return h("details", { open: decides(hop) },
+  return disclosure(keyOf(hop), decides(hop),
     h("summary", {},
       h("span.who", {}, named(proxy.workload || proxy.name), proxy.kind !== "gateway" && h("span.hint", {}, ` ${record.direction}`)),
       h("span.asked", {}, named(what(proxy, record))), statusOf(record), h("span.track", { "aria-hidden": "true" }, bar),
       h("span.number", {}, format.milliseconds(record.duration_ms))),
-    h("ul.steps", {}, facts(hop).filter(([, fact]) => fact).map(([name, fact]) => h("li.seen", {}, h("span.what", {}, name), h("span.because", {}, named(fact))))),
+    h("ul.steps", {}, facts(hop).filter(([, fact]) => fact).map(([name, fact]) => h("li.seen", {}, h("span.what", {}, name), h("span.because", {}, ["Reason", "Failure"].includes(name) ? prose(fact) : named(fact))))),
   );
 }
 

@@ -1,12 +1,19 @@
 // The traffic of each route of a service or gateway.
 
+import { period } from "./address.js";
 import { h, named } from "./dom.js";
 import * as format from "./format.js";
 import { together } from "./graph.js";
-import { errorShare, refusedShare, table, withCode } from "./parts.js";
+import { partial, prose } from "./parts.js";
+import { table, TRAFFIC } from "./table.js";
 
 const TITLE = "Routes in the last minute";
-const HEADS = ["Route", "#Requests", "#Errors", "#Refused", "#p50", "#p99"];
+const COLUMNS = [
+  ["Route", (route) => route.title?.() ?? h("span.code.path", {}, named(route.key))],
+  ...TRAFFIC.slice(0, 3),
+  ["#p50", (route) => format.latencyRange(route.p50_range_ms), (route) => route.p50_range_ms?.[1]],
+  ["#p99", (route) => format.latencyRange(route.p99_range_ms), (route) => route.p99_range_ms?.[1]],
+];
 const CLOCK_HINT = "Requests are also missing if the proxy's clock is behind.";
 
 /**
@@ -20,23 +27,23 @@ export function routeTraffic({ rows = [], other, undelivered } = {}, box, caller
   const total = together(parts);
   if (!all.length) {
     if (!["sidecar", "gateway"].includes(box.kind)) return null;
-    const text = total.rate
+    const text = total.rate && period().seconds === 60
       ? `No paths were reported. Only meshd's own proxy reports them, so the service needs a sidecar without \`--envoy\`. ${CLOCK_HINT}`
       : "No HTTP requests in the last minute. Routes appear about 10 seconds after a request.";
-    return h("section.card", {}, h("h2", {}, TITLE), h("p", {}, withCode(text)));
+    return h("section.card", {}, h("h2", {}, TITLE), h("p", {}, prose(text)));
   }
-  return table(TITLE, HEADS, [
-    ...rows.map((route) => row(h("span.code.path", {}, named(`${route.method} ${route.host}${route.path}`)), route)),
-    other && row("All other routes", other),
-    undelivered && row(["Not delivered", h("div.hint", {}, "The caller's proxy refused these requests, or could not send them.")], undelivered),
-  ].filter(Boolean),
-  gaps(together(all), total, parts.some((part) => part.protocol === "grpc")).map((text) => h("p.hint", {}, h("span.fair", {}, withCode(text)))),
-  h("p.hint", {}, withCode("`*` stands for an ID. Proxies record a route's latency as a range."), box.kind === "sidecar" && " A retry that reaches the service counts as a request, as in the totals."));
+  const listed = [
+    ...rows.map((route) => ({ ...route, key: `${route.method} ${route.host}${route.path}` })),
+    other && { ...other, key: "other", title: () => "All other routes" },
+    undelivered && { ...undelivered, key: "undelivered", title: () => ["Not delivered", h("div.hint", {}, "The caller's proxy refused these requests, or could not send them.")] },
+  ].filter(Boolean);
+  // The totals of a longer period say nothing about the routes of the last minute.
+  const missing = period().seconds === 60 ? gaps(together(all), total, parts.some((part) => part.protocol === "grpc")) : [];
+  return table({ name: TITLE, rows: listed, key: (route) => route.key, columns: COLUMNS, notes: [
+    missing.map(partial),
+    h("p.hint", {}, prose("`*` stands for an ID. Proxies record a route's latency as a range."), box.kind === "sidecar" && " A retry that reaches the service counts as a request, as in the totals."),
+  ] });
 }
-
-const row = (name, route) => [
-  name, format.rate(route.rate), errorShare(route), refusedShare(route), format.latencyRange(route.p50_range_ms), format.latencyRange(route.p99_range_ms),
-];
 
 /** What the totals have and the rows lack. At the edges of the period, they may differ by a few requests. */
 function gaps(shown, total, grpc) {

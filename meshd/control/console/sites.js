@@ -1,40 +1,33 @@
 // The published sites with their services and certificates: the list of `meshd publish`.
 
-import { ask } from "./api.js";
-import { h, named, renew } from "./dom.js";
+import { h, named } from "./dom.js";
 import * as format from "./format.js";
-import { expiry, table, unknownReasons, withCode } from "./parts.js";
+import { expiry, heading, prose, serviceAddress, unknownReasons } from "./parts.js";
+import { table } from "./table.js";
 import { levelOf } from "./verdict.js";
 
-const HEADS = ["Site", "Service", "Certificate", "Expires", "Password", "Options"];
 const MAX_LISTED_ROUTES = 10;
 const NOT_REPORTED = { missing: "no connected gateway reports this certificate", hint: "start the gateway" };
 
-export function sites() {
-  const element = h("div.page", {}, h("h1", {}, "Sites"));
-  return {
-    title: "Sites",
-    element,
-    every: 15,
-    async refresh(signal) {
-      const { at: now, sites: found, other_routes: others } = await ask("debug/sites", { signal });
-      renew(element,
-        h("header.title", {}, h("h1", {}, "Sites"), found.length > 0 && h("p", {}, format.count(found.length, "site"))),
-        found.length ? table("Published sites", HEADS, found.map((site) => row(site, now))) : none(),
-        others.length > 0 && otherRoutes(others),
-      );
-    },
-  };
-}
+export const sites = () => ({
+  title: "Sites",
+  every: 15,
+  load: (ask) => ask("debug/sites"),
+  draw: (data) => [
+    heading("Sites", data?.sites.length > 0 && format.count(data.sites.length, "site")),
+    data && (data.sites.length ? siteTable(data.sites, data.at) : none()),
+    data?.other_routes.length > 0 && otherRoutes(data.other_routes),
+  ],
+});
 
-const row = (site, now) => [
-  [address(site), site.source === "label" && h("div.hint", {}, "from a container's label")],
-  site.service ? h("a.service", { href: `#/service/${encodeURIComponent(site.service_host)}` }, named(site.service)) : "none",
-  certificate(site),
-  site.served?.expiry > 0 && expiry(site.served.expiry, now),
-  named(site.password),
-  Boolean(site.options) && site.options.split(/ (?=--)/).map((option) => h("div.code.proxy", {}, named(option))),
-];
+const siteTable = (rows, now) => table({ name: "Published sites", rows, key: (site) => site.url, columns: [
+  ["Site", (site) => [address(site), site.source === "label" && h("div.hint", {}, "from a container's label")]],
+  ["Service", (site) => (site.service ? h("a.service", { href: serviceAddress(site.service_host) }, named(site.service)) : "none")],
+  ["Certificate", certificate],
+  ["Expires", (site) => site.served?.expiry > 0 && expiry(site.served.expiry, now), (site) => site.served?.expiry],
+  ["Password", (site) => named(site.password)],
+  ["Options", (site) => Boolean(site.options) && site.options.split(/ (?=--)/).map((option) => h("div.code.proxy", {}, named(option)))],
+] });
 
 /** A browser cannot open a wildcard. */
 function address({ url, host }) {
@@ -50,8 +43,8 @@ function certificate({ certificate: source, served }) {
   const { word, style } = levelOf(served);
   return [
     name,
-    h("div.path", {}, h(`span.${style}`, {}, `${word}: `), named(withCode(served.problem))),
-    Boolean(served.fix) && h("div.hint.path", {}, "→ ", named(withCode(served.fix))),
+    h("div.path", {}, h(`span.${style}`, {}, `${word}: `), prose(served.problem)),
+    Boolean(served.fix) && h("div.hint.path", {}, "→ ", prose(served.fix)),
   ];
 }
 
@@ -64,6 +57,6 @@ function otherRoutes(names) {
   const more = names.length - MAX_LISTED_ROUTES;
   return h("section.card", {},
     h("h2", {}, "Other routes of gateways"),
-    h("p", {}, withCode("These resources do not come from `meshd publish` or labels, so their hosts are not listed as sites.")),
+    h("p", {}, prose("These resources do not come from `meshd publish` or labels, so their hosts are not listed as sites.")),
     h("ul.path", {}, names.slice(0, MAX_LISTED_ROUTES).map((name) => h("li", {}, named(name))), more > 0 && h("li", {}, `and ${format.number(more)} more`)));
 }

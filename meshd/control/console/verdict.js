@@ -1,9 +1,9 @@
 // The verdict of the control plane about the mesh: the lines of `meshd check`.
 
-import { ask } from "./api.js";
-import { h, icon, named, renew } from "./dom.js";
-import { count } from "./format.js";
-import { unknownReasons, withCode } from "./parts.js";
+import { disclosure } from "./controls.js";
+import { h, icon } from "./dom.js";
+import { count, timeOf } from "./format.js";
+import { prose, serviceAddress, unknownReasons } from "./parts.js";
 
 const LEVELS = {
   error: { word: "Error", style: "bad", symbol: "failed" },
@@ -13,10 +13,6 @@ const ENDED = { word: "Ended", style: "note", symbol: "ended" };
 const UNOBSERVED = { word: "Not observed", style: "note", symbol: "unobserved" };
 const INTERCEPT = { word: "Intercept", style: "note", symbol: "unobserved" };
 const UNKNOWN = { word: "Unknown", style: "uncertain", symbol: "unobserved" };
-const BADGE_MAX_AGE_MS = 20_000;
-
-const badge = document.getElementById("badge");
-let loadedAt = 0;
 
 export function levelOf(line) {
   if (isUnknown(line)) return UNKNOWN;
@@ -36,37 +32,28 @@ const inState = (lines, state) => lines.filter((line) => line.state === state &&
 /** The IDs of the services and gateways at which an incident continues. */
 export const incidentPlaces = (lines) => new Set(lines.filter((line) => isIncident(line) && !hasEnded(line)).map((line) => line.service));
 
-/** Loads the lines that need attention: incidents, errors, unknown results, warnings, intercepts, ended incidents, and what was not observed. Also updates the badge. */
-export async function loadVerdict(signal) {
-  loadedAt = Date.now();
-  const { lines = [] } = await ask("debug/verdict?cached=1", { signal });
-  const others = lines.filter((line) => !isIncident(line));
-  const incidents = lines.filter(isIncident);
-  const shown = [
-    ...incidents.filter((line) => !hasEnded(line)),
-    ...inState(others, "error"),
-    ...others.filter(isUnknown),
-    ...inState(others, "warning"),
-    ...others.filter(isIntercept),
-    ...incidents.filter(hasEnded),
-    ...others.filter(isUnobserved),
-  ];
-  drawBadge(shown);
-  return shown;
-}
+/** The lines that need attention: errors, unknown results, warnings, intercepts, ended incidents, and what was not observed. */
+export const VERDICT = {
+  every: 5,
+  async load(ask) {
+    const { lines = [] } = await ask("debug/verdict?cached=1");
+    // Incidents come first among the lines of their level.
+    const ordered = [...lines.filter(isIncident), ...lines.filter((line) => !isIncident(line))];
+    const groups = [inState(ordered, "error"), ordered.filter(isUnknown), inState(ordered, "warning"), ...[isIntercept, hasEnded, isUnobserved].map((test) => ordered.filter(test))];
+    return [...new Set(groups.flat())];
+  },
+};
 
-/** Every view shows the number of problems beside the link to the findings. */
-export async function updateBadge(signal) {
-  if (Date.now() >= loadedAt + BADGE_MAX_AGE_MS) await loadVerdict(signal);
-}
+/** Identifies a line while its figures change. */
+export const lineKey = (line) => `${line.part} ${line.check ?? ""} ${line.service ?? ""} ${hasEnded(line)}`;
 
-function drawBadge(lines) {
+/** The number of problems, beside the link to the findings. */
+export function badge(lines) {
   const errors = inState(lines, "error").length;
   const problems = errors + inState(lines, "warning").length;
   let meaning = problems === 1 ? " warning" : " warnings";
   if (errors) meaning = ` with ${count(errors, "error")}`;
-  badge.className = errors ? "badge bad" : "badge";
-  renew(badge, problems > 0 && [String(problems), h("span.unseen", {}, meaning)]);
+  return problems > 0 && h(errors ? "span.badge.bad" : "span.badge", {}, String(problems), h("span.unseen", {}, meaning));
 }
 
 /** "2 errors, 1 warning"; "" if there is neither. */
@@ -75,40 +62,27 @@ export function countProblems(lines) {
   return states.map((state) => count(inState(lines, state).length, state)).join(", ");
 }
 
-/**
- * The lines above the map. They load on their own, so that a slow check does not delay the map.
- *
- * @param onLines Gets the lines that are shown, after each update.
- */
-export function verdictPanel(onLines) {
-  const element = h("section.verdict", { "aria-label": "Health of the mesh", tabindex: "0" }, h("p", {}, "Checking the mesh…"));
-  let loading = false;
-  async function refresh(signal) {
-    if (loading) return;
-    loading = true;
-    let lines = [];
-    try {
-      lines = await loadVerdict(signal);
-      renew(element, panel(lines));
-    } catch (error) {
-      // Old lines must not look like current ones.
-      const reason = { missing: error.message, hint: "run `meshd check`" };
-      renew(element, h("ul", {}, h("li.uncertain", {}, h("p.problem", {}, "Unknown: the health of the mesh"), unknownReasons([reason]))));
-    } finally {
-      loading = false;
-    }
-    if (!signal.aborted) onLines(lines);
-  }
-  return { element, refresh };
+/** Why the health is unknown, if the Source of the verdict has failed. */
+export function verdictFailure({ error, value, loadedAt }) {
+  const age = value?.length ? ` The entries below are from ${timeOf(loadedAt / 1000)}` : "";
+  return [{ missing: `${error.message}${age}`.replace(/\.$/, ""), hint: "run `meshd check`" }];
 }
 
-function panel(lines) {
+/** The lines above the map. They have their own Source, so that a slow check does not delay the map. */
+export function verdictPanel(verdict) {
+  const { value: lines, error } = verdict;
+  return h("section.verdict", { "aria-label": "Health of the mesh", tabindex: "0", "data-scroll": "health" },
+    error && h("ul.failure", {}, h("li.uncertain", {}, h("p.problem", {}, "Unknown: the health of the mesh"), unknownReasons(verdictFailure(verdict)))),
+    lines ? panel(lines, Boolean(error)) : !error && h("p", {}, "Checking the mesh…"));
+}
+
+function panel(lines, isOld) {
   const problems = lines.filter((line) => line.state !== "ok" || isUnknown(line));
   const ended = lines.filter(hasEnded);
   const unobserved = lines.filter(isUnobserved);
   const intercepts = lines.filter(isIntercept);
   return [
-    problems.length ? h("ul", {}, problems.map(entry)) : noProblems(lines),
+    problems.length ? h("ul", { "data-rows": true }, problems.map(entry)) : !isOld && noProblems(lines),
     intercepts.length > 0 && folded("intercepts", "Intercepts", intercepts),
     unobserved.length > 0 && folded("unobserved", UNOBSERVED.word, unobserved),
     ended.length > 0 && folded("ended", "Ended incidents", ended),
@@ -118,9 +92,9 @@ function panel(lines) {
 /** Entries that take one line until the reader opens them. */
 function folded(key, title, lines) {
   const texts = lines.map((line) => line.text).join(" · ");
-  return h("details", { "data-key": key },
-    h("summary", {}, h("strong", {}, title), h("span.preview", {}, " ", named(withCode(texts)))),
-    h("ul", {}, lines.map(entry)));
+  return disclosure(key, false,
+    h("summary", {}, h("strong", {}, title), h("span.preview", {}, " ", prose(texts))),
+    h("ul", { "data-rows": true }, lines.map(entry)));
 }
 
 function noProblems(lines) {
@@ -129,11 +103,14 @@ function noProblems(lines) {
   return h("p.healthy", {}, icon("ended"), text);
 }
 
+/** The link from a line to the page of its service. */
+export const subjectLink = ({ service }) => Boolean(service) && [" ", h("a.subject", { href: serviceAddress(service) }, "Details", h("span.unseen", {}, ` of ${service}`))];
+
 function entry(line) {
   const { word, style, symbol } = levelOf(line);
-  return h(`li.${style}`, {},
-    h("p.problem", {}, h(`span.level.${style}`, {}, icon(symbol), " ", word), " ", named(withCode(line.text))),
-    (line.details ?? []).map((detail) => h("p", {}, named(withCode(detail)))),
-    Boolean(line.mend) && h("p.hint", {}, "→ ", withCode(line.mend)),
+  return h(`li.${style}`, { "data-key": lineKey(line) },
+    h("p.problem", {}, h(`span.level.${style}`, {}, icon(symbol), " ", word), " ", prose(line.text), subjectLink(line)),
+    (line.details ?? []).map((detail) => h("p", {}, prose(detail))),
+    Boolean(line.mend) && h("p.hint", {}, "→ ", prose(line.mend)),
   );
 }

@@ -28,7 +28,7 @@ from meshd.control.api.requests import Response
 from meshd.control.health.verdict import Facts, build_verdict
 from meshd.net.http.headers import Headers
 from meshd.protocol.messages.health import HealthResponse, Line
-from meshd.protocol.messages.operator import FindingRow
+from meshd.protocol.messages.operator import ChangeResponse, FindingRow, ObjectChange
 from meshd.protocol.messages.proxy import CertificateStatus, NodesResponse, write
 from meshd.protocol.messages.rollouts import RolloutRow, RolloutsResponse
 from meshd.units import DAYS
@@ -49,7 +49,24 @@ class FakeControl(ThreadedServer):
         self.answers = answers
         self.credential = ""
         """Without which nobody is told anything; "" for none."""
+        self.editor = ""
+        """The credential for recorded requests; "" if they need none."""
         self.asked: list[tuple[str, str, Any]] = []
+        self.running = threading.Event()
+        """While it is not set, no request gets a response."""
+        self.running.set()
+        self.is_down = False
+        """Whether connections are closed without a response."""
+
+    def refusal(self, path: str, bearer: str) -> tuple[int, dict[str, str]] | None:
+        if bearer and (self.credential or self.editor) and bearer not in (self.credential, self.editor):
+            return 403, {"code": "not_admin", "message": "the credential in the request is not valid for an operator"}
+        if self.credential and not bearer:
+            hint = "send the credential from `meshd operator add` in the header authorization: Bearer ..."
+            return 401, {"code": "no_credential", "message": "only operators can use the console", "mend": hint}
+        if self.editor and bearer != self.editor and path == "/debug/requests":
+            return 403, {"code": "not_admin", "message": "only editors can see recorded requests"}
+        return None
 
 
 class ConsoleHandler(Handler):
@@ -61,25 +78,28 @@ class ConsoleHandler(Handler):
         path = self.path.partition("?")[0]
         self.send(static_response(path, headers) or self.told(path, None))
 
+    def do_HEAD(self) -> None:
+        self.send(Response(200))
+
     def do_POST(self) -> None:
         body = json.loads(self.rfile.read(int(self.headers["content-length"])))
         self.send(self.told(self.path, body))
 
     def told(self, path: str, body: Any) -> Response:
         self.server.asked.append((self.command, self.path, body))
-        status, value = self.server.answers.get(path, (404, {"code": "not_found", "message": f"nothing at {path}"}))
-        if self.server.credential and self.headers["authorization"] != f"Bearer {self.server.credential}":
-            hint = "send the credential from `meshd operator add` in the header authorization: Bearer ..."
-            status, value = (
-                401,
-                {"code": "no_credential", "message": "only operators can use the console", "mend": hint},
-            )
+        missing = (404, {"code": "not_found", "message": f"nothing at {path}"})
+        bearer = (self.headers["authorization"] or "").removeprefix("Bearer ")
+        status, value = self.server.refusal(path, bearer) or self.server.answers.get(path, missing)
         if callable(value):
             value = value(body)
         plain = isinstance(value, dict | list)
         return Response(status, json.dumps(value).encode() if plain else write(value))
 
     def send(self, answer: Response) -> None:
+        self.server.running.wait()
+        if self.server.is_down:
+            self.close_connection = True
+            return
         with suppress(ConnectionError):
             self.reply(answer.status, answer.body, ((name.decode(), value.decode()) for name, value in answer.headers))
 
@@ -108,6 +128,8 @@ def answers(mesh: str = "bookinfo") -> dict[str, tuple[int, Any]]:
         "/debug/sites": (200, published()),
         "/debug/explain": (200, explained),
         "/debug/requests": (200, REQUESTS),
+        "/debug/apply": (200, ChangeResponse("1", (ObjectChange("created", "Service default/web"),))),
+        "/debug/traffic": (200, {"text": "Nothing changes for 100 calls."}),
     }
 
 

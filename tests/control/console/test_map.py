@@ -12,12 +12,11 @@ from meshd.protocol.messages.health import INCIDENTS, TRAFFIC, HealthResponse, L
 from meshd.protocol.messages.proxy import write
 from tests.control.console.fake import FakeControl
 from tests.control.console.meshes import MESHES, NOW, bookinfo, edge, node, reported
+from tests.control.console.pages import RATINGS, REVIEWS, advance
 from tests.support.system.browser import PHONE, Open
+from tests.support.system.http import fetch
 
 pytestmark = pytest.mark.slow
-
-REVIEWS = "reviews.default.svc.cluster.local"
-RATINGS = "ratings.default.svc.cluster.local"
 
 PLACES = """async ([answer, down]) => {
   const { services } = await import("./console/graph.js");
@@ -62,8 +61,9 @@ def test_an_incident_is_marked_at_its_place(look: Open, control: FakeControl, pl
     page.go_back()
     page.locator(".incident").first.wait_for()
     del control.answers["/debug/verdict"]
-    page.clock.fast_forward(6_000)
-    page.locator(".incident").first.wait_for(state="detached")
+    advance(page, 6)
+    page.get_by_text("Unknown: the health of the mesh").wait_for()
+    assert page.locator(".incident").count() == 2
 
 
 def test_a_large_map_opens_at_the_incident_and_fits_on_request(look: Open, control: FakeControl) -> None:
@@ -141,7 +141,7 @@ def test_it_lives_and_the_reader_keeps_their_place(look: Open, control: FakeCont
     page = look()
     page.get_by_role("link", name="ratings, service").focus()
     control.answers["/debug/graph"] = (200, bookinfo())
-    page.clock.fast_forward(5000)
+    advance(page, 5)
     page.get_by_text("4 failing calls").wait_for(state="detached")
     assert "ratings, service" in str(page.evaluate("document.activeElement.ariaLabel"))
     assert page.locator(".box.near").count() == 2
@@ -151,7 +151,7 @@ def test_it_lives_and_the_reader_keeps_their_place(look: Open, control: FakeCont
         return sum("graph" in path for _, path, _ in control.asked)
 
     before = asked()
-    page.clock.fast_forward(60_000)
+    advance(page, 60)
     page.get_by_role("button", name="Pause").click()
     page.get_by_text("Live").wait_for()
     assert asked() == before + 1
@@ -226,7 +226,7 @@ def test_an_empty_mesh_says_what_to_do(look: Open, control: FakeControl) -> None
     assert page.evaluate("document.documentElement.scrollWidth") <= PHONE[0]
     page.get_by_role("button", name="Zoom in").click()
     control.answers["/debug/graph"] = (200, MESHES["bookinfo"])
-    page.clock.fast_forward(5000)
+    advance(page, 5)
     page.get_by_role("link", name="reviews, service").wait_for()
 
 
@@ -237,7 +237,7 @@ def test_a_private_console_asks_for_a_credential_and_keeps_it_in_the_tab(look: O
     assert page.locator(".box").count() == 0
     page.get_by_label("Operator credential").fill("meshdop1.anna.wrong")
     page.get_by_role("button", name="Log in").click()
-    page.get_by_text("send the credential from").wait_for()
+    page.get_by_text("does not accept this credential").wait_for()
     page.get_by_label("Operator credential").fill("meshdop1.anna.secret")
     page.get_by_role("button", name="Log in").click()
     page.get_by_role("link", name="reviews, service").wait_for()
@@ -260,11 +260,11 @@ def test_a_control_plane_that_goes_is_told_and_what_was_known_stays(look: Open, 
     page = look()
     page.get_by_role("link", name="reviews, service").wait_for()
     control.answers["/debug/graph"] = (503, {"code": "not_ready", "message": "there is nothing to tell yet"})
-    page.clock.fast_forward(5000)
+    advance(page, 5)
     page.get_by_text("there is nothing to tell yet").wait_for()
     page.get_by_role("link", name="reviews, service").wait_for()
     control.answers["/debug/graph"] = (200, attrs.evolve(bookinfo(), silent=2))
-    page.clock.fast_forward(5000)
+    advance(page, 5)
     page.get_by_text("there is nothing to tell yet").wait_for(state="detached")
 
 
@@ -281,10 +281,10 @@ def test_a_service_has_its_last_hour_and_its_neighbours(look: Open) -> None:
 
 def test_it_loads_little(look: Open) -> None:
     page = look()
+    page.locator(".box").first.wait_for()
+    loaded = []
+    page.on("response", lambda response: loaded.append(response.url))
     page.reload()
     page.locator(".box").first.wait_for()
-    parts = "[...document.querySelectorAll('script[src], link[href]')].map((each) => each.src || each.href)"
-    loaded = f"[location.href.split('#')[0], ...{parts}]"
-    size = "async (name) => (await (await fetch(name)).arrayBuffer()).byteLength"
-    sizes = page.evaluate(f"Promise.all({loaded}.map({size}))")
-    assert 10_000 < sum(sizes) < 100_000, sizes
+    sizes = [len(fetch(url).text) for url in set(loaded) if "/debug/" not in url]
+    assert 100_000 < sum(sizes) < 220_000, sizes

@@ -43,6 +43,7 @@ def test_the_effect_of_a_change(look: Open, control: FakeControl, size: tuple[in
     line = "100 would get 403: page → reviews GET /reviews/*, AuthorizationPolicy default/reviews (strict.yaml:"
     assert line in page.locator(".finding").inner_text()
     assert page.get_by_role("link", name="Example").get_attribute("href") == "#/requests/88875c58"
+    page.clock.resume()
     assert accessibility_violations(page) == []
     assert page.evaluate("document.documentElement.scrollWidth") <= size[0]
     (applied,) = [body for _, path, body in control.asked if path == "/debug/apply"]

@@ -12,6 +12,7 @@ from meshd.protocol.messages.proxy import NodesResponse
 from meshd.protocol.snapshot.names import cluster_text
 from tests.control.console.fake import FakeControl, verdict_of
 from tests.control.console.meshes import FINDINGS, MESHES, NODES, NOW, REQUESTS, ROUTES, seen, with_routes
+from tests.control.console.pages import advance
 from tests.support.system.browser import DESKTOP, PHONE, Open
 
 pytestmark = pytest.mark.slow
@@ -30,7 +31,7 @@ def test_findings_say_where_and_how_to_mend_them(look: Open, control: FakeContro
     page.get_by_text("<b>nothing</b>").wait_for()
     page.get_by_role("link", name="Findings 2 with 2 errors").wait_for()
     control.answers["/debug/findings"] = (200, [])
-    page.clock.fast_forward(30_000)
+    advance(page, 30)
     page.get_by_text("No findings in the configuration").wait_for()
 
 
@@ -51,7 +52,8 @@ def test_the_lines_of_check_are_shown(look: Open, control: FakeControl, place: s
     entries = page.locator(".verdict li, .finding")
     entries.first.wait_for()
     if place != "findings":
-        page.get_by_text("Ended incidents").click()
+        page.locator("summary").press("Enter")
+        page.locator("main").focus()
     texts = [" ".join(text.replace("How to fix it:", "→").split()) for text in entries.all_inner_texts()]
     assert texts == [
         "Error all requests to shop fail",
@@ -60,7 +62,7 @@ def test_the_lines_of_check_are_shown(look: Open, control: FakeControl, place: s
     ]
     assert {path for _, path, _ in control.asked if "verdict" in path} == {"/debug/verdict?cached=1"}
     control.answers["/debug/verdict"] = (200, verdict_of(HEALTHY))
-    page.clock.fast_forward(6_000)
+    advance(page, 6)
     page.get_by_text("No findings" if place == "findings" else "No problems found.", exact=True).wait_for()
     assert entries.count() == 0
     page.get_by_role("link", name="Findings", exact=True).wait_for()
@@ -86,7 +88,7 @@ def test_ended_incidents_take_one_line_until_they_are_opened(look: Open, control
     assert page.locator(".verdict").bounding_box()["height"] < 70
     page.get_by_text("Ended incidents").click()
     control.answers["/debug/verdict"] = (200, verdict_of(HEALTHY, lines=LINES))
-    page.clock.fast_forward(6_000)
+    advance(page, 6)
     page.get_by_text("all requests to shop fail").wait_for()
     assert page.get_by_text("five", exact=True).is_visible()
 
@@ -99,7 +101,7 @@ def test_what_was_not_observed_gets_no_tick(look: Open, control: FakeControl) ->
     unobserved = Line(TRAFFIC, "ok", "no request was seen", unobserved=True)
     stopped = Line(INCIDENTS, "ok", "stock failed; then its calls stopped", unobserved=True)
     control.answers["/debug/verdict"] = (200, HealthResponse(NOW, (stopped, unobserved)))
-    page.clock.fast_forward(6_000)
+    advance(page, 6)
     page.locator("summary", has_text="Not observed no request was seen").wait_for()
     assert ticks.count() == 0
     page.get_by_role("link", name="Findings", exact=True).click()
@@ -150,9 +152,9 @@ def test_the_map_stays_without_a_verdict(look: Open, control: FakeControl) -> No
     page = look()
     page.locator(".verdict li").first.wait_for()
     del control.answers["/debug/verdict"]
-    page.clock.fast_forward(6_000)
+    advance(page, 6)
     page.get_by_text("Unknown: the health of the mesh").wait_for()
-    assert page.locator(".verdict li").count() == 1
+    assert page.locator(".old-verdict .verdict li.bad").count() == 1
     assert page.locator("a.box").count()
 
 
@@ -288,8 +290,8 @@ def test_requests_are_for_editors_and_live(look: Open, control: FakeControl) -> 
     )
     page = look("requests")
     page.get_by_text("meshd operator add NAME --role editor").wait_for()
-    page.clock.fast_forward(60_000)
-    page.get_by_label("Editor credential").fill("meshdop1.anna.mistaken")
+    advance(page, 60)
+    page.get_by_label("Editor credential").fill("meshdop1.anna.viewer")
     page.get_by_role("button", name="Log in").click()
     page.get_by_text("only operators with the role editor can see recorded requests").wait_for()
     asked = [each for each in control.asked if each[1] == "/debug/requests"]
@@ -299,12 +301,11 @@ def test_requests_are_for_editors_and_live(look: Open, control: FakeControl) -> 
     page.get_by_role("button", name="Log in").click()
     page.get_by_role("row", name="403 GET ratings:9080/ratings/0 reviews-v2 out").wait_for()
     page.get_by_text("1 of 8 proxies did not respond;").wait_for()
-    page.get_by_label("Status").select_option("5xx")
+    page.get_by_label("Status", exact=True).select_option("5xx")
     page.get_by_label("Service or proxy").fill("reviews")
     page.get_by_label("Path").fill("/api")
     page.get_by_label("Path").press("Tab")
-    page.wait_for_function("true")
-    page.clock.fast_forward(2000)
+    advance(page, 2)
     page.get_by_role("row", name="GET reviews:9080/<i>0</i>").wait_for()
     _, _, question = [each for each in control.asked if each[1] == "/debug/requests"][-1]
     assert question == {"proxies": ["reviews"], "status": "5xx", "path": "/api", "since": 60, "limit": 100}
@@ -324,12 +325,6 @@ def test_the_story_of_a_request(look: Open, control: FakeControl) -> None:
     control.answers["/debug/requests"] = (200, REQUESTS | {"proxies": [], "silent": 0})
     page.reload()
     page.get_by_text("No proxy has a record of").wait_for()
-
-
-def test_a_control_plane_that_tells_of_no_requests(look: Open, control: FakeControl) -> None:
-    del control.answers["/debug/requests"]
-    page = look("requests")
-    page.get_by_text("This control plane does not show requests").wait_for()
 
 
 def test_a_version_without_instances_fails_and_no_data_is_not_zero(look: Open, control: FakeControl) -> None:
