@@ -365,6 +365,8 @@ def _inbound_tproxy(config: CaptureConfig, family: _Family) -> Iterator[Rule]:
         for port in config.excluded_inbound_ports:
             yield Rule("mangle", INBOUND, f"-p tcp --dport {port} -j RETURN")
     for port_match in ports:
+        # A new connection can have the addresses of a closed one that conntrack still knows (ISTIO-SECURITY-2026-009).
+        yield Rule("mangle", INBOUND, f"-p tcp {port_match}--syn -j {TPROXY}")
         # Packets of existing connections belong to the socket of the connection. All others start a new connection.
         yield Rule("mangle", INBOUND, f"-p tcp {port_match}-m conntrack --ctstate RELATED,ESTABLISHED -j {DIVERT}")
         yield Rule("mangle", INBOUND, f"-p tcp {port_match}-j {TPROXY}")

@@ -80,7 +80,17 @@ def test_the_rules_are_istios(row: dict[str, Any]) -> None:
     golden = corpus_path(row["golden"])
     expected = "".join(line for line in golden.read_text().splitlines(keepends=True) if line.strip() not in SAVES)
 
-    assert "".join(plan(of_istio(dict(row["config"]))).texts) == expected
+    lines = "".join(plan(of_istio(dict(row["config"]))).texts).splitlines(keepends=True)
+
+    # Istio added the rule for SYN after the pinned commit.
+    assert "".join(line for line in lines if "--syn -j ISTIO_TPROXY" not in line) == expected
+
+
+@pytest.mark.parametrize("ports", [(), (80,)])
+def test_tproxy_captures_a_syn_although_conntrack_knows_its_addresses(ports: tuple[int, ...]) -> None:
+    rules, _ = plan(CaptureConfig(mode=Mode.TPROXY, all_inbound=not ports, inbound_ports=ports)).texts
+
+    assert rules.index("--syn -j ISTIO_TPROXY") < rules.index("ESTABLISHED -j ISTIO_DIVERT")
 
 
 def test_without_ipv6_there_are_no_such_rules() -> None:

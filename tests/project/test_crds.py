@@ -170,6 +170,8 @@ def test_a_definition_agrees_with_upstream(kind: Kind) -> None:
     assert versions(ours) == versions(theirs)
     # Only the experimental definition has this filter. Its reference has the usual defaults.
     standard = {path: value for path, value in defaults(schema(ours)) if ".externalAuth.backendRef." not in path}
+    # Retries became standard after the pinned commit.
+    assert standard.pop("spec.rules[].retry.attempts", 1) == 1
     assert standard == dict(defaults(schema(theirs)))
     # Istio's webhook requires these fields, but its schema does not.
     patches = {f"spec.configPatches[].{name}: required" for name in ("applyTo", "patch", "patch.operation")}

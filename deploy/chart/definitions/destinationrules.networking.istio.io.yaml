@@ -303,6 +303,9 @@ spec:
                         items: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295}
                         x-kubernetes-preserve-unknown-fields: true
                         nullable: true
+                      failurePercentageThreshold: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0,
+                        maximum: 4294967295, nullable: true, description: 'meshd does not support this field yet: it has no
+                          effect.'}
                     nullable: true
                   tls:
                     description: TLS to a host. If this block is present, automatic mTLS is off.
@@ -614,6 +617,9 @@ spec:
                               items: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295}
                               x-kubernetes-preserve-unknown-fields: true
                               nullable: true
+                            failurePercentageThreshold: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0,
+                              maximum: 4294967295, nullable: true, description: 'meshd does not support this field yet: it
+                                has no effect.'}
                           nullable: true
                         tls:
                           description: TLS to a host. If this block is present, automatic mTLS is off.
@@ -965,6 +971,9 @@ spec:
                               items: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295}
                               x-kubernetes-preserve-unknown-fields: true
                               nullable: true
+                            failurePercentageThreshold: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0,
+                              maximum: 4294967295, nullable: true, description: 'meshd does not support this field yet: it
+                                has no effect.'}
                           nullable: true
                         tls:
                           description: TLS to a host. If this block is present, automatic mTLS is off.
@@ -1284,6 +1293,9 @@ spec:
                                     items: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295}
                                     x-kubernetes-preserve-unknown-fields: true
                                     nullable: true
+                                  failurePercentageThreshold: {type: integer, x-kubernetes-preserve-unknown-fields: true,
+                                    minimum: 0, maximum: 4294967295, nullable: true, description: 'meshd does not support
+                                      this field yet: it has no effect.'}
                                 nullable: true
                               tls:
                                 description: TLS to a host. If this block is present, automatic mTLS is off.

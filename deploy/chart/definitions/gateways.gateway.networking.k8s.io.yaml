@@ -121,6 +121,11 @@ spec:
                           x-kubernetes-preserve-unknown-fields: true
                       default:
                         namespaces: {from: Same}
+                    filters:
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
+                      additionalProperties: {x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                      description: meshd does not support this field yet, and rejects a resource that sets it.
                   required: [name, port, protocol]
                 x-kubernetes-preserve-unknown-fields: true
               addresses:
@@ -132,6 +137,8 @@ spec:
                   properties:
                     type: {type: string, x-kubernetes-preserve-unknown-fields: true, default: IPAddress}
                     value: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                    routability: {type: string, x-kubernetes-preserve-unknown-fields: true, description: 'meshd does not support
+                        this field yet, and rejects a resource that sets it.'}
                 x-kubernetes-preserve-unknown-fields: true
               infrastructure:
                 description: Metadata for the objects that a controller creates for a Gateway.

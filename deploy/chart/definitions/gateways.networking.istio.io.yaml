@@ -116,6 +116,11 @@ spec:
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
+                        alpnProtocols:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
                       nullable: true
                     defaultEndpoint: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true, description: This
                         field has no effect in a mesh.}

@@ -130,6 +130,11 @@ spec:
                           x-kubernetes-preserve-unknown-fields: true
                       default:
                         namespaces: {from: Same}
+                    filters:
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
+                      additionalProperties: {x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                      description: meshd does not support this field yet, and rejects a resource that sets it.
                   required: [name, port, protocol]
                 x-kubernetes-preserve-unknown-fields: true
             required: [parentRef, listeners]

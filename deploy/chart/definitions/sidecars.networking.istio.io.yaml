@@ -128,6 +128,11 @@ spec:
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
+                        alpnProtocols:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
                       nullable: true
                     connectionPool:
                       description: Limits and timeouts of the connections to a host.

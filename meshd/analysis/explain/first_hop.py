@@ -22,6 +22,7 @@ from meshd.config.model.discovery.services import Service
 from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.gateway_api import infrastructure
 from meshd.config.model.gateway_api.annotations import GATEWAY_NAME, GATEWAY_NAMESPACE, GATEWAY_SERVICE
+from meshd.config.model.gateway_api.listeners import has_own_proxies
 from meshd.config.model.hosts import covers, without_spiffe
 from meshd.config.model.proxy import GATEWAY, ProxyAttributes
 from meshd.config.model.resource import NamedResource
@@ -132,6 +133,8 @@ def gateway_behind_service(config: MeshConfiguration, service: Service) -> Gatew
 
 def _deployed_proxies(document: Document) -> GatewayProxies:
     selector, labels = ((GATEWAY_NAME, document.name),), tuple(infrastructure.proxy_labels(document).items())
+    if has_own_proxies(document):
+        labels += ((infrastructure.MANAGED, infrastructure.MANAGED_BY),)
     return GatewayProxies(selector, document.namespace, infrastructure.account(document), labels)
 
 

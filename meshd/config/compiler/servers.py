@@ -22,6 +22,7 @@ from meshd.config.kinds.networking.proxies import Gateway, Server, ServerTLSmode
 from meshd.config.model.discovery.membership import Target
 from meshd.config.model.discovery.networks import balancer_addresses
 from meshd.config.model.gateway_api.annotations import GATEWAY_NAME, GATEWAY_NAMESPACE, GATEWAY_SERVICE, OWN_PROXIES
+from meshd.config.model.gateway_api.infrastructure import MANAGED
 from meshd.config.model.hosts import NameIndex, narrower_host
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import GATEWAY, ProxyAttributes
@@ -159,7 +160,10 @@ def servers_of(
     labels = dict(scope.labels)
     named = {_gateway_namespace(each) for each in gateways if _label_names_gateway(each, labels)}
     namespaces = named & {scope.namespace} or named
+    only_namespace = managed_namespace(scope.namespace, labels)
     for gateway in gateways:
+        if only_namespace not in {None, gateway.namespace} and not gateway.gateway_api:
+            continue
         service_hosts = gateway.annotations.get(GATEWAY_SERVICE)
         if service_hosts is not None:
             hosts = {host.strip() for host in service_hosts.split(",")}
@@ -173,6 +177,15 @@ def servers_of(
         if _gateway_namespace(gateway) in namespaces if is_named else _selects(gateway, labels):
             for server in gateway.resource.servers:
                 yield GatewayServerOnPort(gateway, server, _target_port(server.port.number, targets))
+
+
+def managed_namespace(namespace: str, labels: Mapping[str, str]) -> str | None:
+    """The only namespace whose Gateways of Istio a proxy serves; None if it serves those of all namespaces.
+
+    A proxy that was started for a Gateway of the Gateway API can read the Secrets of its namespace. With a server on
+    it, another namespace could use them (Istio's ``PILOT_ENABLE_STRICT_GATEWAY_MERGING``).
+    """
+    return namespace if MANAGED in labels and GATEWAY_NAME in labels else None
 
 
 def _label_names_gateway(gateway: NamedResource[Gateway], labels: Mapping[str, str]) -> bool:

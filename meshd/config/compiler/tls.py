@@ -237,7 +237,7 @@ def downstream_tls(
         certificate=certificate,
         validation=_roots(settings) if verifies else "",
         require_client_certificate=required,
-        alpn=alpn,
+        alpn=settings.alpnProtocols or alpn,
         minimum_version=VERSIONS.get(settings.minProtocolVersion, defaults.min_version),
         maximum_version=VERSIONS.get(settings.maxProtocolVersion, "TLSv1_3"),
         ecdh_curves=known_curves(settings.ecdhCurves) or defaults.tls_defaults.ecdh_curves,

@@ -112,12 +112,17 @@ def _applicable_configs(
 ) -> Iterator[ProxyConfig]:
     """The oldest ProxyConfig for the mesh, for the namespace and for the workload.
 
-    The one with the highest priority is last.
+    The one with the highest priority is last. A selector in the root namespace counts for a workload that no
+    ProxyConfig of its own namespace selects.
     """
     labels = dict(scope.labels)
     configs = [(each.namespace, selector_labels(each.resource), each.resource) for each in proxy_configs]
     own = (replaced_namespace(scope.namespace, labels), scope.namespace)
     for namespace in dict.fromkeys((root, *own)):
         yield from islice((each for owner, selector, each in configs if owner == namespace and not selector), 1)
-    with_selector = ((selector, each) for owner, selector, each in configs if owner in own and selector)
-    yield from islice((each for selector, each in with_selector if selects_labels(selector.items(), labels)), 1)
+    selecting = [
+        (owner, each) for owner, selector, each in configs if selector and selects_labels(selector.items(), labels)
+    ]
+    in_namespace = [each for owner, each in selecting if owner in own]
+    in_root = [each for owner, each in selecting if owner == root]
+    yield from (in_namespace or in_root)[:1]

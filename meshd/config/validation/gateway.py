@@ -36,6 +36,8 @@ _FILE_DESCRIPTIONS = {
 }
 _CREDENTIAL_FIELDS = ("credentialName", "credentialNames")
 _CLIENT_RESTRICTIONS = ("subjectAltNames", "verifyCertificateSpki", "verifyCertificateHash")
+_ALPN_PROTOCOL = re.compile(r"[!-+\--~]{1,255}")
+"""The length is that of RFC 7301. Envoy would split a name at a comma."""
 _HASH = re.compile(r"[0-9A-Fa-f]{64}")
 _KEY_HASH = re.compile(r"[0-9A-Za-z+/]{43}=")
 
@@ -45,9 +47,16 @@ def check_server_tls(tls: ServerTLSSettings, path: Path) -> Iterator[Problem]:
     yield from _check_versions(tls, path)
     yield from fields.check_cipher_suites(with_paths(tls.cipherSuites, *path, "cipherSuites"))
     yield from fields.check_ecdh_curves(tls.ecdhCurves, (*path, "ecdhCurves"))
-    if tls.ecdhCurves and tls.mode not in _CERTIFICATE_MODES:
-        message = f"it has no effect with {tls.mode}: only servers with their own certificate (SIMPLE, MUTUAL) use it"
-        yield no_effect((*path, "ecdhCurves"), message)
+    for protocol_path, protocol in with_paths(tls.alpnProtocols, *path, "alpnProtocols"):
+        if not _ALPN_PROTOCOL.fullmatch(protocol):
+            message = "a protocol name has 1 to 255 ASCII characters, without spaces and commas: write h2 or http/1.1"
+            yield error(protocol_path, message)
+    for name in ("ecdhCurves", "alpnProtocols"):
+        if getattr(tls, name) and tls.mode not in _CERTIFICATE_MODES:
+            message = (
+                f"it has no effect with {tls.mode}: only servers with their own certificate (SIMPLE, MUTUAL) use it"
+            )
+            yield no_effect((*path, name), message)
     if tls.mode is ServerTLSmode.ISTIO_MUTUAL:
         yield from _check_istio_mutual(tls, path)
     elif tls.mode in _PASSTHROUGH:

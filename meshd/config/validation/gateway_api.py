@@ -332,8 +332,12 @@ def validate_route(document: Document) -> Iterator[Problem]:
     yield from _check_parents(route.parentRefs)
     yield from fields.check_each(check_gateway_host, route.hostnames, ("spec", "hostnames"))
     rules: tuple[Any, ...] = route.rules
+    first_with_name: dict[str, int] = {}
     for index, rule in enumerate(rules):
         path: Path = ("spec", "rules", index)
+        if rule.name and first_with_name.setdefault(rule.name, index) != index:
+            message = f'another rule has the name "{rule.name}" too, which Gateway API 1.7 rejects: rename one'
+            yield warning((*path, "name"), message)
         yield from _check_filters(rule.filters, (*path, "filters"))
         yield from _check_backends(rule.backendRefs, (*path, "backendRefs"))
         if rule.sessionPersistence is not None:

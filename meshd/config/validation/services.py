@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ipaddress
 import re
 from collections.abc import Iterator
 
@@ -93,14 +94,16 @@ def _check_workload_fields(entry: WorkloadEntry, path: Path) -> Iterator[Problem
         yield from fields.check_count(getattr(entry, name), maximum, (*path, name), name)
 
 
-def check_labels_selector(selector: LabelsSelector | None, path: Path) -> Iterator[Problem]:
+def check_labels_selector(
+    selector: LabelsSelector | None, path: Path, *, empty_selects: str = "every workload of the namespace"
+) -> Iterator[Problem]:
     """``workloadSelector: {labels: ...}``."""
     if selector is None:
         return
     yield from fields.check_count(selector.labels, _MAX_ITEMS["labels"], (*path, "labels"), "labels")
     yield from selectors.check_match_labels(selector.labels, (*path, "labels"))
     if not selector.labels:
-        yield warning(path, "a workloadSelector without labels selects every workload of the namespace: add labels")
+        yield warning(path, f"a workloadSelector without labels selects {empty_selects}: add labels")
 
 
 def _check_probe(probe: ReadinessProbe, path: Path) -> Iterator[Problem]:
@@ -138,6 +141,7 @@ AUTO_ALLOCATE_LABEL = "networking.istio.io/enable-autoallocate-ip"
 
 MAX_HOSTS = MAX_ADDRESSES = MAX_PORTS = 256
 MAX_ENDPOINTS = 4096
+MIN_PREFIX_LENGTH = 8
 
 
 def validate_service_entry(document: Document) -> Iterator[Problem]:
@@ -149,7 +153,7 @@ def validate_service_entry(document: Document) -> Iterator[Problem]:
     yield from _check_ports(entry, (*path, "ports"), allocated=_gets_addresses(document, entry))
     yield from _check_resolution(document, entry, path)
     yield from _check_endpoints(entry, (*path, "endpoints"))
-    yield from check_labels_selector(entry.workloadSelector, (*path, "workloadSelector"))
+    yield from check_labels_selector(entry.workloadSelector, (*path, "workloadSelector"), empty_selects="no workload")
     yield from selectors.check_export_to(entry.exportTo, (*path, "exportTo"), document.namespace, none_allowed=True)
     yield from fields.check_not_empty(entry.subjectAltNames, (*path, "subjectAltNames"), "name")
 
@@ -178,6 +182,21 @@ def _check_addresses(entry: ServiceEntry, path: Path) -> Iterator[Problem]:
                 address_path,
                 f"CIDR addresses are allowed with resolution NONE and STATIC only, not with {entry.resolution}",
             )
+        elif _is_catch_all(address):
+            yield warning(
+                address_path,
+                f"with {address}, the entry can match unrelated destinations on its ports, although "
+                'outboundTrafficPolicy is REGISTRY_ONLY: list the addresses of the service, and set exportTo: ["."]',
+            )
+
+
+def _is_catch_all(address: str) -> bool:
+    """Whether an address is unspecified, or a block larger than any one network (Istio)."""
+    try:
+        network = ipaddress.ip_network(address, strict=False)
+    except ValueError:
+        return False
+    return network.network_address.is_unspecified or network.prefixlen < MIN_PREFIX_LENGTH
 
 
 def _gets_addresses(document: Document, entry: ServiceEntry) -> bool:

@@ -338,3 +338,13 @@ def test_a_request_for_an_address_cannot_use_the_connection_of_another_server():
     assert other_owner(port, named, "192.0.2.1") is nameless
     assert other_owner(port, nameless, "a.test") is named
     assert other_owner(port, nameless, "192.0.2.1") is None
+
+
+@pytest.mark.parametrize(
+    ("label", "namespace", "listeners"),
+    [("gateway.istio.io/managed", "far", 1), ("gateway.istio.io/managed", "edge", 0), ("started-by-hand", "edge", 1)],
+)
+def test_a_managed_proxy_serves_only_gateways_of_its_namespace(label: str, namespace: str, listeners: int) -> None:
+    labels = ((label, "x"), ("gateway.networking.k8s.io/gateway-name", "public"))
+    proxy = ProxyAttributes("gateway", namespace, labels=labels)
+    assert len(compiled(gateway(HTTP, selector="", namespace="far"), proxy).listeners) == listeners

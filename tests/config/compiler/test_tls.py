@@ -365,3 +365,14 @@ def test_a_config_map_has_no_client_certificate() -> None:
     settings = ClientTLSSettings(mode=ClientTLSmode.MUTUAL, credentialName="configmap://a/b")
     tls = web_tls(settings, (), TlsDefaults(), credentials=True)
     assert (tls.credential, tls.validation) == ("", "configmap://a/b-cacert")
+
+
+@pytest.mark.parametrize("http", [True, False])
+def test_alpn_protocols_replace_the_default(*, http: bool) -> None:
+    def offered(mode: ServerTLSmode, *protocols: str) -> tuple[str, ...]:
+        settings = ServerTLSSettings(mode=mode, alpnProtocols=protocols, credentialName="c")
+        return downstream_tls(settings, ("t",), http=http).alpn
+
+    assert offered(ServerTLSmode.SIMPLE, "http/1.1", "h2") == ("http/1.1", "h2")
+    assert offered(ServerTLSmode.MUTUAL, "postgresql") == ("postgresql",)
+    assert offered(ServerTLSmode.ISTIO_MUTUAL, "x") == offered(ServerTLSmode.ISTIO_MUTUAL)

@@ -60,6 +60,8 @@ NEWER = {
     ("MeshConfig", "ingressNginx"),
     ("MeshConfig", "policyCheckFailOpen"),
     ("MeshConfig", "tcpConnectionReuse"),
+    ("OutlierDetection", "failurePercentageThreshold"),
+    ("ServerTLSSettings", "alpnProtocols"),
     ("ServerTLSSettings", "ecdhCurves"),
 }
 """In Istio's code and not yet in the list, in Istio 1.4 and not any more, or only in meshd."""

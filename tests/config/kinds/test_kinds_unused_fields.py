@@ -18,7 +18,12 @@ ONLY_CHECKED: Final = ("config/kinds", "config/yaml", "config/validation", "anal
 
 WITHOUT_EFFECT: Final = {
     # A resource with one of these is rejected, because more requests would be allowed without the field.
-    "refused": {"Instance": "attributeBindings", "Rule": "sampling"},
+    "refused": {
+        "GatewayAddress": "routability",
+        "Instance": "attributeBindings",
+        "Listener": "filters",
+        "Rule": "sampling",
+    },
     "in part": {"GRPCRouteFilter": "extensionRef", "HTTPRouteFilter": "extensionRef", "MeshConfig": "trustDomain"},
     # Analysis warns about these.
     "warned": {
@@ -31,6 +36,7 @@ WITHOUT_EFFECT: Final = {
         "MeshConfig": "disableEnvoyListenerLog discoverySelectors enableEnvoyAccessLogService inboundClusterStatName "
         "inboundTrafficPolicy outboundClusterStatName proxyInboundListenPort proxyListenPort serviceEntryVisibility",
         "OpenTelemetryTracingProvider": "dynatraceSampler",
+        "OutlierDetection": "failurePercentageThreshold",
         "ProxyConfig": "caCertificatesPem envoyAccessLogService envoyMetricsService "
         "extraStatTags privateKeyProvider proxyAdminPort "
         "proxyStatsMatcher statsdUdpAddress statusPort",

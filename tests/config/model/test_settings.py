@@ -33,7 +33,12 @@ def says(name: str, namespace: str, value: str, *, selected: str = "", created: 
         ((says("y", "default", "namespace"), says("z", "default", "workload", selected="reviews")), "workload"),
         ((says("y", "default", "namespace"), says("z", "default", "no", selected="ratings")), "namespace"),
         ((says("a", "default", "later"), says("b", "default", "older", created="2020-01-01T00:00:00Z")), "older"),
-        ((says("x", "istio-system", "no", selected="reviews"),), "default"),
+        ((says("x", "istio-system", "no", selected="ratings"),), "default"),
+        ((says("x", "istio-system", "root", selected="reviews"), says("y", "default", "namespace")), "root"),
+        (
+            (says("a", "istio-system", "root", selected="reviews"), says("z", "default", "own", selected="reviews")),
+            "own",
+        ),
     ],
 )
 def test_what_is_nearest_counts(documents: tuple[Document, ...], value: str) -> None:

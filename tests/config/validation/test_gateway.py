@@ -154,3 +154,15 @@ def test_curves() -> None:
     assert unknown.startswith('warning spec.servers[0].tls.ecdhCurves[1]: proxies do not support the curve "secp256"')
     [unused] = found("P-256", "ISTIO_MUTUAL")
     assert unused.startswith("warning MD0005 spec.servers[0].tls.ecdhCurves: it has no effect with ISTIO_MUTUAL")
+
+
+def test_alpn_protocols() -> None:
+    def found(protocols: str, mode: str = "SIMPLE, credentialName: c") -> list[str]:
+        return of(f"{HTTPS}, hosts: [a.b], tls: {{mode: {mode}, alpnProtocols: [{protocols}]}}")
+
+    assert found("http/1.1, h2") == []
+    for name in ("''", "x" * 256, "é", "'h2,http/1.1'"):
+        [invalid] = found(name)
+        assert invalid.startswith("error spec.servers[0].tls.alpnProtocols[0]: a protocol name has 1 to 255")
+    [unused] = found("h2", "ISTIO_MUTUAL")
+    assert unused.startswith("warning MD0005 spec.servers[0].tls.alpnProtocols: it has no effect with ISTIO_MUTUAL")

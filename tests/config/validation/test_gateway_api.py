@@ -205,3 +205,29 @@ def test_warnings_about_external_auth() -> None:
     assert "the check runs before RequestRedirect" in order
     [in_mesh] = problems(check, parent="name: a, kind: Service, group: ''")
     assert "a caller can bypass it" in in_mesh
+
+
+@pytest.mark.parametrize("kind", ["HTTPRoute", "GRPCRoute"])
+def test_rule_names_are_unique(kind: str) -> None:
+    rules = "[{name: a}, {}, {}, {name: b}, {name: a}]"
+    found = gateway_api_problems(kind, f"{{parentRefs: [{{name: g}}], rules: {rules}}}")
+    assert [each.partition(":")[0] for each in found if "another rule" in each] == ["Warning spec.rules[4].name"]
+
+
+@pytest.mark.parametrize(
+    ("listener", "routability", "refused"),
+    [
+        ("", "''", []),
+        ("", "Cluster", ["routability"]),
+        ("filters: {requests: [{type: ExternalAuth}]}", "''", ["filters"]),
+    ],
+)
+def test_unsupported_restrictions_reject_a_gateway(listener: str, routability: str, refused: list[str]) -> None:
+    text = (
+        "apiVersion: gateway.networking.k8s.io/v1\nkind: Gateway\nmetadata: {name: x}\n"
+        f"spec: {{gatewayClassName: meshd, addresses: [{{value: 10.0.0.1, routability: {routability}}}], "
+        f"listeners: [{{name: a, port: 80, protocol: HTTP, {listener}}}]}}"
+    )
+    [loaded] = Loader().load(text, "x.yaml")
+    assert [each.path[-1] for each in loaded.problems if "does not support" in each.text] == refused
+    assert (loaded.document is None) == bool(refused)

@@ -202,3 +202,15 @@ def test_good_groups(spec: str) -> None:
 def test_bad_groups(spec: str, message: str) -> None:
     found = workload_of("WorkloadGroup", spec)
     assert any(message in line for line in found), found
+
+
+@pytest.mark.parametrize("address", ["0.0.0.0/0", "0.0.0.0", "'::'", "'::/0'", "0.0.0.0/16", "128.0.0.0/1"])
+def test_catch_all_addresses(address: str) -> None:
+    [found] = of(f"hosts: [a.b], addresses: [{address}], {TCP}")
+    assert found.startswith("warning spec.addresses[0]: ")
+    assert "REGISTRY_ONLY" in found
+
+
+def test_an_empty_selector_selects_nothing() -> None:
+    [found] = of(f"hosts: [a.b], {PORTS}, resolution: STATIC, workloadSelector: {{}}")
+    assert "without labels selects no workload" in found

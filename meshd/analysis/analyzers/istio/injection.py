@@ -248,9 +248,9 @@ def _image_type(context: AnalyzerContext, workload: KnownWorkload) -> str:
             continue
         selector = config.selector.matchLabels if config.selector is not None else {}
         if selects(selector.items(), workload.labels):
-            rank = 2 if selector else int(document.namespace == workload.namespace)
+            rank = 2 * bool(selector) + (document.namespace == workload.namespace)
             candidates.append((rank, config.image.imageType))
     trees = parse(workload.annotations.get("proxy.istio.io/config", "")).trees
-    candidates += [(3, str(look_up_json(tree.value, "image", "imageType") or "")) for tree in trees]
+    candidates += [(4, str(look_up_json(tree.value, "image", "imageType") or "")) for tree in trees]
     _, image_type = max((each for each in candidates if each[1]), key=lambda each: each[0], default=(0, ""))
     return "" if image_type == "default" else image_type

@@ -35,6 +35,7 @@ from meshd.config.compiler.servers import (
     TLS,
     GatewayServerOnPort,
     admits_namespace,
+    managed_namespace,
     merge_servers,
     server_kind,
 )
@@ -46,6 +47,7 @@ from meshd.config.model.codes import Code
 from meshd.config.model.discovery.services import Protocol
 from meshd.config.model.findings import Finding
 from meshd.config.model.hosts import NameIndex
+from meshd.config.model.replacement import selects_labels
 from meshd.config.model.resource import NamedResource
 from meshd.config.yaml.document import Document
 from meshd.grouping import grouped
@@ -56,6 +58,14 @@ HOST_WITHOUT_ROUTES: Final = Code(
     Level.INFO,
     "A gateway accepts requests for a host, but no VirtualService or route of the Gateway API has rules for it.",
     "Create the VirtualService or the route, or remove the host.",
+)
+MANAGED_PROXY: Final = Code(
+    "MD0360",
+    "GatewaySelectsManagedProxy",
+    Level.WARNING,
+    "A Gateway of Istio selects only proxies that were started for a Gateway of the Gateway API in another namespace. "
+    "They do not serve it.",
+    "Move the Gateway to the namespace of the proxies, or use a ListenerSet.",
 )
 REDIRECT_ONLY: Final = Code(
     "MD0042",
@@ -317,6 +327,26 @@ def hidden_from_gateways(context: AnalyzerContext, document: Document) -> Iterat
                 "where this VirtualService is not visible; add that namespace to exportTo"
             )
             yield UNUSED_AT_GATEWAY.problem(("spec", "exportTo" if document.resource.exportTo else "gateways"), message)
+
+
+@analyzer(
+    "meshd.ManagedProxies", "the proxies that a Gateway selects accept its namespace", MANAGED_PROXY, delayed=True
+)
+@for_each(Gateway)
+def selects_only_managed_proxies(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
+    """Finds Gateways that all their proxies ignore."""
+    selector = document.resource.selector
+    running = [(each.namespace, dict(each.labels)) for each in context.registered_gateways]
+    namespaces = {managed_namespace(*each) for each in running if selects_labels(selector.items(), each[1])}
+    if selector:
+        namespaces |= {managed_namespace(each.namespace, each.labels) for each in context.pods.select(selector)}
+    if namespaces and namespaces.isdisjoint({None, document.namespace}):
+        namespace = min(filter(None, namespaces))
+        yield MANAGED_PROXY.problem(
+            ("spec", "selector"),
+            f"no proxy serves this Gateway: those that it selects belong to a Gateway of the Gateway API in {namespace}, "
+            "and ignore other namespaces; move it there, or use a ListenerSet",
+        )
 
 
 @analyzer("meshd.GatewayServers", "the servers of one port do not exclude each other", SERVER_IGNORED)

@@ -14,7 +14,7 @@ from meshd.config.model.resource import NamedResource
 
 NEVER_MATCHING_RULE: Final = Rule(to=(To(Operation(ports=("0",))),))
 _SUPPORTED_KEYS: Final = frozenset(
-    {"source.ip", "source.namespace", "source.principal", "destination.ip", "destination.port"}
+    {"source.ip", "source.namespace", "source.principal", "source.trustDomain", "destination.ip", "destination.port"}
 )
 
 
@@ -22,8 +22,7 @@ def _known_parts(rule: Rule) -> Rule:
     """A rule without the fields that ztunnel does not know. An alternative can become empty."""
 
     def source(old: Source) -> Source:
-        old = attrs.evolve(old, requestPrincipals=(), notRequestPrincipals=(), trustDomains=(), notTrustDomains=())
-        return attrs.evolve(old, remoteIpBlocks=(), notRemoteIpBlocks=())
+        return attrs.evolve(old, requestPrincipals=(), notRequestPrincipals=(), remoteIpBlocks=(), notRemoteIpBlocks=())
 
     return attrs.evolve(
         rule,

@@ -6,7 +6,7 @@ Sources: ``apis/v1/{gateway,gatewayclass,listenerset,backendtlspolicy}_types.go`
 from __future__ import annotations
 
 from enum import StrEnum
-from typing import ClassVar
+from typing import Any, ClassVar
 
 import attrs
 
@@ -95,6 +95,10 @@ class Listener:
     hostname: str | None = None
     tls: ListenerTLSConfig | None = None
     allowedRoutes: AllowedRoutes = AllowedRoutes()
+    filters: Map[str, Any] = Map()
+    """Experimental. These filters run before the routing, and can authenticate requests."""
+
+    REFUSED: ClassVar[tuple[str, ...]] = ("filters",)
 
 
 @attrs.frozen
@@ -103,6 +107,10 @@ class GatewayAddress:
 
     type: str = "IPAddress"
     value: str = ""
+    routability: str = ""
+    """Experimental. It restricts who can reach the address."""
+
+    REFUSED: ClassVar[tuple[str, ...]] = ("routability",)
 
 
 @attrs.frozen

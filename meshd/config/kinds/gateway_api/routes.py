@@ -211,7 +211,7 @@ class HTTPRouteRetry:
     """When to retry, and how often."""
 
     codes: tuple[Int32, ...] = ()
-    attempts: Int32 | None = None
+    attempts: Int32 = 1
     backoff: Duration | None = None
 
 

@@ -6,6 +6,7 @@ Source: Istio's ``networking/v1alpha3/destination_rule.proto``.
 from __future__ import annotations
 
 from enum import StrEnum
+from typing import ClassVar
 
 import attrs
 
@@ -239,6 +240,9 @@ class OutlierDetection:
     maxEjectionPercent: Int32 | None = None
     minHealthPercent: Int32 | None = None
     outlierDetectionHttpErrorCodes: tuple[UInt32, ...] = ()
+    failurePercentageThreshold: UInt32 | None = None
+
+    UNSUPPORTED: ClassVar[frozenset[str]] = frozenset({"failurePercentageThreshold"})
 
 
 class ClientTLSmode(StrEnum):

@@ -79,6 +79,7 @@ class ServerTLSSettings:
     cipherSuites: tuple[str, ...] = ()
     insecureSkipVerify: bool | None = None
     ecdhCurves: tuple[str, ...] = ()
+    alpnProtocols: tuple[str, ...] = ()
 
 
 @attrs.frozen

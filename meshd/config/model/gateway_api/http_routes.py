@@ -232,8 +232,6 @@ def _backend(backend: GRPCBackendRef) -> HTTPBackendRef:
 RETRY_ON: Final = ("connect-failure", "refused-stream", "reset")
 """The Gateway API (GEP-1731) retries after each disconnect, reset and timeout. Istio's list lacks ``reset``, and
 also repeats gRPC calls that the application has answered."""
-RETRY_ATTEMPTS: Final = 2
-"""The number of attempts of a ``retry`` without a number (Istio)."""
 
 HEADER_FILTERS: Final = frozenset({FilterType.REQUEST_HEADER_MODIFIER, FilterType.RESPONSE_HEADER_MODIFIER})
 """The changes that are possible for one of several destinations."""
@@ -464,7 +462,7 @@ def _with_timeouts(http: IstioHTTPRoute, rule: HTTPRouteRule) -> IstioHTTPRoute:
 
 def _retries(retry: HTTPRouteRetry) -> HTTPRetry:
     return HTTPRetry(
-        attempts=RETRY_ATTEMPTS if retry.attempts is None else retry.attempts,
+        attempts=retry.attempts,
         retryOn=",".join((*RETRY_ON, *(str(code) for code in retry.codes))),
         backoff=retry.backoff,
         min_backoff=retry.backoff,

@@ -38,6 +38,12 @@ ISTIO_FILTERS: Final[tuple[tuple[str, type | None, str], ...]] = (
 """Istio's HTTP filters: the name, the type of meshd's filter (None if Istio always has the filter), and the position
 of a filter that is inserted before it."""
 ISTIO_NAMES: Final = frozenset(name for name, _, _ in ISTIO_FILTERS)
+MAX_VERSION_EXPRESSION: Final = 1024
+"""Characters (ISTIO-SECURITY-2026-006)."""
+_UNSUPPORTED_CONDITIONS: Final = {
+    ("proxy", "metadata"): "a condition for the metadata of a proxy",
+    ("listener", "filterChain", "transportSocket"): "a condition for the transport socket",
+}
 
 
 @attrs.frozen(cache_hash=True)
@@ -92,8 +98,15 @@ class Patch:
 
     @property
     def proxy_version(self) -> str:
-        """The expression for the versions of Istio; "" for all."""
-        return look_up_text(self.match, "proxy", "proxyVersion")
+        """The expression for the versions of Istio; "" for all. As in Istio, one that is too long does not count."""
+        expression = look_up_text(self.match, "proxy", "proxyVersion")
+        return expression if len(expression) <= MAX_VERSION_EXPRESSION else ""
+
+    @property
+    def unsupported_condition(self) -> tuple[Path, str] | None:
+        """The position and the description of a condition that meshd cannot evaluate."""
+        unsupported = ((path, what) for path, what in _UNSUPPORTED_CONDITIONS.items() if look_up(self.match, *path))
+        return next((((*self.path, "match", *path), what) for path, what in unsupported), None)
 
 
 def patches_of(document: Document) -> Iterator[Patch]:

@@ -120,7 +120,7 @@ def _filter_patches(document: Document, targets: Targets) -> Iterator[EnvoyPatch
         if only_statistics(patch):
             continue
         supported = patch.operation in _OPERATIONS.get(patch.apply_to, ())
-        if patch.is_for_waypoint or not supported or look_up(patch.match, "proxy", "metadata"):
+        if patch.is_for_waypoint or not supported or patch.unsupported_condition:
             raise Untranslatable(patch.path, "this patch")
         # Another resource may enable a disabled filter for its routes.
         is_disabled_check = field(patch.value, "disabled") is True and could_refuse(patch)

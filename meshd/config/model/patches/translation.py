@@ -7,7 +7,7 @@ from typing import Final
 
 import attrs
 
-from meshd.config.kinds.fields import look_up, look_up_text
+from meshd.config.kinds.fields import look_up_text
 from meshd.config.model.patches.chains import NETWORK_RBAC, read_network_rbac
 from meshd.config.model.patches.effects import (
     DISABLED,
@@ -162,8 +162,8 @@ def _translate(patch: Patch) -> tuple[Effect, ...]:
         raise Untranslatable((*patch.path, "match"), "a patch for a waypoint")
     if only_statistics(patch):
         return ()
-    if look_up(patch.match, "proxy", "metadata"):
-        raise Untranslatable((*patch.path, "match", "proxy", "metadata"), "a condition for the metadata of a proxy")
+    if condition := patch.unsupported_condition:
+        raise Untranslatable(*condition)
     value = Message(patch.value, (*patch.path, "patch", "value"))
     try:
         effects = tuple(_effects(patch, value))

@@ -120,6 +120,8 @@ def _field_schema(cls: type[Any], name: str, field: Any, *, defaults: bool) -> S
         schema["items"] |= {"nullable": True}
     if not defaults:
         return schema if field.default is attrs.NOTHING else _make_nullable(schema)
+    if name in getattr(cls, "REFUSED", ()):
+        return schema  # The API server would add the default to each resource, and earlier releases would reject it.
     default: object = None
     if isinstance(field.default, str) and not isinstance(field.default, DefaultScope):
         default = str(field.default)

@@ -8,10 +8,11 @@ from meshd.analysis.analyzers.meshd.gateways import (
     check_bindings,
     hosts_without_routes,
     ignored_servers,
+    selects_only_managed_proxies,
     shadowed_gateway_rules,
     taken_server_names,
 )
-from tests.analysis.analyzers.cases import assert_needs_all, codes, lines, service, virtual_service
+from tests.analysis.analyzers.cases import assert_needs_all, codes, lines, pod, service, virtual_service
 from tests.support.builders.resources import document
 
 TO = "route: [{destination: {host: a}}]"
@@ -218,3 +219,13 @@ def test_a_server_merges_a_wildcard_with_its_host() -> None:
     routes = (bound(hosts="'*'").replace("name: x", "name: all"), bound())
     assert codes(shadowed_gateway_rules, gateway(f"{HTTP}, hosts: [a.example]"), *routes) == ["MD0044"]
     assert codes(shadowed_gateway_rules, gateway(f"{HTTP}, hosts: ['*']"), *routes) == []
+
+
+def test_a_gateway_that_only_managed_proxies_of_another_namespace_match() -> None:
+    labels = "a: b, gateway.istio.io/managed: x, gateway.networking.k8s.io/gateway-name: public"
+    managed, server = pod("managed", labels, namespace="edge"), f"{HTTP}, hosts: ['*']"
+
+    assert codes(selects_only_managed_proxies, gateway(server), managed) == ["MD0360"]
+    assert codes(selects_only_managed_proxies, gateway(server, namespace="edge"), managed) == []
+    assert codes(selects_only_managed_proxies, gateway(server), managed, pod("shared", "a: b")) == []
+    assert codes(selects_only_managed_proxies, gateway(server)) == []

@@ -72,6 +72,12 @@ CASES = {
     "PeerAuthentication strict": (BARE + mtls("STRICT"), "web post other pod"),
     "PeerAuthentication permissive port": (BARE + mtls("STRICT") + at_port("UNSET", "PERMISSIVE"), ALL),
     "PeerAuthentication strict port": (BARE + mtls("PERMISSIVE") + at_port("UNSET", "STRICT"), "web post other pod"),
+    "denied trust domain": (TCP + policy("app", source(trustDomains=["cluster.local"]), action="DENY"), "outside"),
+    "denied trust domain in a condition": (
+        TCP + policy("app", {"when": [{"key": "source.trustDomain", "values": ["cluster.local"]}]}, action="DENY"),
+        "outside",
+    ),
+    "allowed trust domain": (TCP + policy("app", source(trustDomains=["cluster.local"])), "web post other pod"),
     "AuthorizationL4": (TCP + policy("app", WEB), "web post pod"),
     "AuthorizationL4 with a waypoint": (
         waypoint()

@@ -461,3 +461,10 @@ def test_the_hosts_of_a_service_entry_are_parents_too() -> None:
     )
     for host in ("a.example", "b.example"):
         assert clusters(entry, host=host) == ["outbound|443||c.example"]
+
+
+def test_a_retry_has_one_attempt_by_default() -> None:
+    [only] = routes(mesh_route("[{retry: {codes: [503]}, " + to() + "}]"))
+    assert isinstance(only.action, Forward)
+    assert only.action.retry is not None
+    assert only.action.retry.attempts == 1

@@ -98,3 +98,18 @@ def test_findings_have_the_field_and_its_line() -> None:
     assert findings(TIMEOUT) == []
     ((line, message),) = findings(TIMEOUT + "          hedge_policy: {}\n")
     assert (line, "the field hedge_policy" in message) == (12, True)
+
+
+def test_a_condition_for_the_transport_socket_is_not_ignored() -> None:
+    for_tls = manager({"xff_num_trusted_hops": 1})
+    for_tls["match"]["listener"]["filterChain"]["transportSocket"] = "envoy.transport_sockets.tls"
+    [document] = documents(envoy_filter(for_tls))
+    [unsupported] = translate(document).unsupported
+    assert unsupported.path[-1] == "transportSocket"
+
+
+def test_an_overlong_version_expression_is_not_compiled() -> None:
+    versioned = manager({"xff_num_trusted_hops": 1})
+    versioned["match"]["proxy"] = {"proxyVersion": "1" * 1025}
+    [translated] = translate(*documents(envoy_filter(versioned))).patches
+    assert translated.patch.proxy_version == ""
