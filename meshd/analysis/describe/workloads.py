@@ -16,6 +16,7 @@ from meshd.config.model.discovery.workloads import INBOUND_PORT, Backend, from_d
 from meshd.config.model.proxy import GATEWAY, ProxyAttributes
 from meshd.protocol.messages.proxy import NodeStatus
 from meshd.protocol.messages.reports import EjectedHost
+from meshd.protocol.snapshot.tunnels import TUNNEL_NETWORK
 
 MAX_LISTED_PROXIES = 3
 
@@ -145,7 +146,10 @@ def _format_address(host: str, port: int | str) -> str:
 
 
 def _ejections(config: MeshConfiguration) -> Iterator[tuple[str, EjectedHost]]:
-    return ((proxy.name, ejected_host) for proxy in config.ejecting_proxies for ejected_host in proxy.ejections.hosts)
+    for proxy in config.ejecting_proxies:
+        for ejected in proxy.ejections.hosts:
+            # The address of a tunnel is unique without its scope.
+            yield proxy.name, attrs.evolve(ejected, host=ejected.host.replace(f"%{TUNNEL_NETWORK}]", "]"))
 
 
 def _ejection_text(config: MeshConfiguration, host: str, port: str) -> str:

@@ -33,6 +33,7 @@ from meshd.protocol.snapshot.cluster import (
 from meshd.protocol.snapshot.matches import Direction, Recorder, Step
 from meshd.protocol.snapshot.names import BLACK_HOLE, BLOCK_ALL
 from meshd.protocol.snapshot.root import Snapshot
+from meshd.protocol.snapshot.tunnels import TUNNEL_NETWORK
 from meshd.proxy.addresses import parse_authority_address
 from meshd.proxy.dns.records import unreachable_port_reason
 from meshd.proxy.reasons import blocked_host_reason, closed_connection_reason, missing_destination_reason
@@ -103,7 +104,7 @@ def with_excluded_localities(config: MeshConfiguration, scope: ProxyAttributes, 
 
 def is_among(backend: Backend, endpoint_names: Collection[str]) -> bool:
     """Whether one of these endpoints is the backend."""
-    scopes = ("", backend.labels.get(NETWORK, ""))
+    scopes = ("", backend.labels.get(NETWORK, "") if backend.tunnel is None else TUNNEL_NETWORK)
     return any(Endpoint(backend.host, backend.port, address_scope=each).name in endpoint_names for each in scopes)
 
 

@@ -195,7 +195,7 @@ class Instance:
     @property
     def address(self) -> str:
         """Its host with the port of its sidecar; "" if it has none, as a gateway."""
-        return "tunnel" if self.has_tunnel else address_text(self.host, self.port)
+        return f"tunnel from {self.machine}" if self.has_tunnel else address_text(self.host, self.port)
 
     @property
     def text(self) -> str:

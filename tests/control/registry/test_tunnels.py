@@ -6,6 +6,7 @@ import attrs
 import pytest
 import trio
 
+from meshd.analysis.explain.endpoints import is_among
 from meshd.app.control.tunnels import check_tunnels
 from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.snapshot import compile_snapshot
@@ -70,6 +71,8 @@ async def test_two_homes_may_have_the_same_address(nodes):
     assert first.via == second.via == VIA
     assert instance_id(first.host, first.port) != instance_id(second.host, second.port)
     assert not first.is_addressable
+    backends = mesh_of(nodes, "").backends[HOST, "default"][0][1]
+    assert [is_among(each, {first.name}) for each in backends] == [True, False]
     assert "tunnels" not in encode(caller, reader=FIRST_FORMAT).left_out
 
 
