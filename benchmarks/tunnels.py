@@ -10,7 +10,6 @@ import fcntl
 import json
 import os
 import shutil
-import statistics
 import struct
 import sys
 import tempfile
@@ -19,6 +18,7 @@ import time
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from queue import SimpleQueue
+from statistics import median
 
 from tests.support.system.machines import NetworkMachine
 from tests.support.system.namespaces import Namespace, alone_with, make, unmake
@@ -28,6 +28,7 @@ ROUND_TRIP = 0.03
 MEGABYTES = 200
 ROUNDS = 5
 SERVER, HOME = "198.51.100.1", "198.51.100.2"
+SSH_USER = 54321
 MTU = 65000
 """Large packets keep the cost of the delay low."""
 TUNSETIFF, IFF_TUN_NO_PI = 0x400454CA, 0x1001
@@ -68,14 +69,23 @@ def delay_packets(source: int, sink: int) -> None:
 
 
 def start_ssh(server: NetworkMachine, home: NetworkMachine, sshd: str, keys: Path) -> None:
-    """The server's port 16006 leads to that of the home machine. As ``nobody``, sshd needs no installation."""
-    server.run(f"ssh-keygen -q -N '' -t ed25519 -f {keys}/key && cp {keys}/key {home.home} && chown -R nobody {keys}")
-    options = f"-o AuthorizedKeysFile={keys}/key.pub -o StrictModes=no -o PidFile=none -o ListenAddress={SERVER}:2222"
-    nobody = "setpriv --reuid nobody --regid nogroup --clear-groups"
-    server.start(f"exec {nobody} {sshd} -De -f /dev/null -h {keys}/key {options}")
+    """The server's port 16006 leads to that of the home machine.
+
+    sshd runs as a user that exists only in its own mount namespace, so the machine needs no account for it.
+    """
+    (keys / "passwd").write_text(f"benchmark:x:{SSH_USER}:{SSH_USER}::{keys}:/bin/false\n")
+    server.run(f"ssh-keygen -q -N '' -t ed25519 -f {keys}/key && cp {keys}/key {home.home}")
+    server.run(f"chown -R {SSH_USER} {keys}")
+    settings = (
+        f"AuthorizedKeysFile={keys}/key.pub StrictModes=no GatewayPorts=yes PidFile=none PasswordAuthentication=no"
+    )
+    options = " ".join(f"-o {each}" for each in (*settings.split(), f"ListenAddress={SERVER}:2222"))
+    become = f"setpriv --reuid {SSH_USER} --regid {SSH_USER} --clear-groups"
+    command = f"mount --bind {keys}/passwd /etc/passwd && exec {become} {sshd} -De -f /dev/null -h {keys}/key {options}"
+    server.start(f"exec unshare --mount --propagation private sh -c '{command}'")
     server.run("ss -tln | grep -q :2222")
     client = "-F /dev/null -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null -c aes128-gcm@openssh.com"
-    home.start(f"exec ssh -N -i key -p 2222 {client} -R 16006:127.0.0.1:16006 nobody@{SERVER}")
+    home.start(f"exec ssh -N -i key -p 2222 {client} -R 16006:127.0.0.1:16006 benchmark@{SERVER}")
 
 
 def start_mesh(server: NetworkMachine, home: NetworkMachine) -> None:
@@ -89,20 +99,24 @@ def start_mesh(server: NetworkMachine, home: NetworkMachine) -> None:
         file.truncate(MEGABYTES * 1_000_000)
     (home.home / "small").touch()
     home.start("exec python -m http.server --protocol HTTP/1.1 --bind 127.0.0.1 8080")
-    for service, flags in (("tunnel", "--tunnel"), ("ssh", "--port-offset 1000 --advertise 127.0.0.1:16006")):
+    for service, flags in (("tunnel", "--tunnel"), ("ssh", f"--port-offset 1000 --advertise {SERVER}:16006")):
         token = json.loads(server.output(f"meshd token create --service-account {service} -o json"))
         access = f"--control https://{SERVER}:15012 --ca-hash {token['ca_hash']} --token {token['token']}"
         home.start(f"exec meshd sidecar --upstream :8080 --service {service} {access} {flags} {NO_SERVERS}")
         server.run(f"{CURL} http://{service}/small")
 
 
-def seconds_for(server: NetworkMachine, url: str) -> float:
-    """The time of one request through the server's sidecar, which keeps its connections open."""
-    return float(server.output(f"{CURL} -o /dev/null -w '%{{time_total}}' {url}"))
+def measure(server: NetworkMachine, path: str, rounds: int) -> dict[str, list[float]]:
+    """The seconds of requests on each way. The server's sidecar keeps its connections open."""
+    times: dict[str, list[float]] = {"tunnel": [], "ssh": []}
+    for _ in range(rounds):
+        for way, found in times.items():
+            found.append(float(server.output(f"{CURL} -o /dev/null -w '%{{time_total}}' http://{way}/{path}")))
+    return times
 
 
 def main(sshd: str) -> None:
-    """Print the medians. Each round measures both ways."""
+    """Print the figures. Each round measures both ways."""
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         keys = Path(stack.enter_context(tempfile.TemporaryDirectory()))
@@ -118,15 +132,10 @@ def main(sshd: str) -> None:
         server, home = machines
         start_ssh(server, home, sshd, keys)
         start_mesh(server, home)
-        for path, rounds in (("small", 10 * ROUNDS), ("large", ROUNDS)):
-            times = [[seconds_for(server, f"http://{way}/{path}") for way in ("tunnel", "ssh")] for _ in range(rounds)]
-            for way, seconds in zip(
-                ("tunnel", "ssh -R"), map(statistics.median, zip(*times, strict=True)), strict=True
-            ):
-                if path == "small":
-                    print(f"{way}: a request takes {seconds * 1000:.1f} ms, {seconds / ROUND_TRIP:.2f} round trips")
-                else:
-                    print(f"{way}: a download of {MEGABYTES} MB has {MEGABYTES / seconds:.1f} MB/s")
+        for way, times in measure(server, "small", 10 * ROUNDS).items():
+            print(f"{way}: a request takes at least {min(times) * 1000:.1f} ms, median {median(times) * 1000:.1f} ms")
+        for way, times in measure(server, "large", ROUNDS).items():
+            print(f"{way}: a download of {MEGABYTES} MB has {MEGABYTES / median(times):.1f} MB/s")
 
 
 if __name__ == "__main__":

@@ -107,6 +107,7 @@ OTHERS = {
         ("gateway/publish.md#From an empty server", "gateway/local-https.md#HTTPS for localhost"),
         Site(443, "shop.localhost", {USER}),
     ),
+    "tunnels": attrs.evolve(ESSENTIAL["protect"], variables={"MESHD_GATEWAY_TUNNELS": "15009"}),
     "demo": Guide(("troubleshoot/slow-requests.md#",)),
     **{
         flag.lower(): attrs.evolve(

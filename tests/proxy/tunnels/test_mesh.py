@@ -91,6 +91,7 @@ async def test_serves_and_calls_with_outgoing_connections_only(mesh):
     assert not [wire for wire in mesh.wires() if wire.server.local.host == home.ip]
 
 
+@pytest.mark.slow
 async def test_tcp_with_a_greeting_and_a_half_close(mesh):
     async def count(connection):
         await connection.send(b"hello")
@@ -162,6 +163,7 @@ async def seconds_until_served(mesh: Mesh) -> float:
     return mesh.now() - began
 
 
+@pytest.mark.slow
 async def test_a_dead_link_ends_its_requests_and_its_readiness(mesh):
     gateway, home = await start(mesh)
     await seconds_until_served(mesh)

@@ -38,7 +38,7 @@ def network(tmp_path: Path) -> Iterator[HomeNetwork]:
 
 @pytest.fixture
 def databases() -> Iterator[Path]:
-    """A directory with two empty databases of the user ``nobody``."""
+    """A directory for the databases, which belongs to the user ``nobody``."""
     if POSTGRES is None or shutil.which("psql", path=PATH) is None:
         pytest.skip("PostgreSQL is not installed")
     with tempfile.TemporaryDirectory() as directory:
