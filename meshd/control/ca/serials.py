@@ -9,7 +9,7 @@ from __future__ import annotations
 import hashlib
 from typing import Final
 
-from meshd.protocol.messages.intercepts import is_intercept_serial
+from meshd.protocol.messages.intercepts import SERIAL_PREFIX_LENGTH, is_intercept_serial
 
 _MARK: Final = "4d4348"
 _PREFIX_LENGTH: Final = 20
@@ -23,4 +23,6 @@ def machine_prefix(machine: str) -> str:
 
 def prefix_of(serial: str) -> str:
     """The ``machine_prefix`` in a hexadecimal serial number, or the prefix of an intercept; "" if it has none."""
-    return serial[:_PREFIX_LENGTH] if serial.startswith(_MARK) or is_intercept_serial(serial) else ""
+    if is_intercept_serial(serial):
+        return serial[:SERIAL_PREFIX_LENGTH]
+    return serial[:_PREFIX_LENGTH] if serial.startswith(_MARK) else ""

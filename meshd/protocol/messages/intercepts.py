@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 import attrs
 
 from meshd.protocol.messages.validators import at_most, between
+from meshd.protocol.snapshot.names import INTERCEPT_SERIAL_TAG
 from meshd.units import MINUTES
 
 ALLOW_LABEL: Final = "meshd.dev/intercept"
@@ -26,9 +27,9 @@ CERTIFICATE_TTL: Final = 10 * MINUTES
 MAX_INTERCEPTS: Final = 100
 """For the whole mesh. Each one costs a request with a mark one hash at most."""
 
-_SERIAL_TAG: Final = "494e54"
-_SERIAL_PREFIX_LENGTH: Final = 20
-"""In hexadecimal digits. The other 80 bits of a serial number stay random."""
+_SERIAL_TAG: Final = INTERCEPT_SERIAL_TAG.hex()
+SERIAL_PREFIX_LENGTH: Final = 28
+"""In hexadecimal digits. The other 48 bits of a serial number tell the certificates of one intercept apart."""
 _DIGEST_LENGTH: Final = 24
 _NODE_NAME: Final = re.compile(rf"intercept_([^.]+)\.(.+)\.([0-9a-f]{{{_DIGEST_LENGTH}}})")
 
@@ -63,7 +64,7 @@ def mark_digest(operator: str, mark: bytes) -> str:
 
 def serial_prefix(node: str) -> str:
     """The first hexadecimal digits of the serial numbers of an intercept's certificates."""
-    return (_SERIAL_TAG + hashlib.sha256(node.encode()).hexdigest())[:_SERIAL_PREFIX_LENGTH]
+    return (_SERIAL_TAG + hashlib.sha256(node.encode()).hexdigest())[:SERIAL_PREFIX_LENGTH]
 
 
 def is_intercept_serial(serial: str) -> bool:

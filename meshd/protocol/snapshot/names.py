@@ -70,6 +70,9 @@ REUSE_OFFER: Final = (*TCP_OFFER, REUSE_ALPN)
 UNREAD_HTTP_OFFER: Final = ("istio-http/1.1", "istio")
 """For HTTP that a sidecar forwards as TCP. The server's policies for requests apply. It selects none of these names, and
 so knows that no proxy has checked the headers."""
+TUNNEL_ALPN: Final = "meshd-tunnel-1"
+INTERCEPT_SERIAL_TAG: Final = b"meshdI"
+"""The first bytes in the serial number of an intercept's certificate. With fewer, a random number could have them."""
 ANY_HTTP_ALPN: Final = "meshd-http"
 ANY_HTTP_OFFER: Final = (*UNREAD_HTTP_OFFER, ANY_HTTP_ALPN)
 """For Envoy's clusters that use the protocol of their clients. The server selects the last name, which says that a

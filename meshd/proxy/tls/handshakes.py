@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import ssl
 from collections.abc import Callable, Mapping
+from typing import Final
 
 import attrs
 
+from meshd.certs.spiffe.id import SpiffeId
 from meshd.certs.spiffe.svid import IdentitySource, SecretMaterial
 from meshd.certs.tls.contexts import Credential, TlsContexts, TlsSettings
 from meshd.certs.tls.curves import curves_for_client
@@ -23,7 +25,7 @@ from meshd.net.tls.context import VerifyingSslContext
 from meshd.protocol.snapshot.cluster import Endpoint, TlsMode, UpstreamTls, names_of
 from meshd.protocol.snapshot.listener import DownstreamTls
 from meshd.protocol.snapshot.matches import MESH_ROOTS, WORKLOAD
-from meshd.protocol.snapshot.names import ANY_HTTP_ALPN
+from meshd.protocol.snapshot.names import ANY_HTTP_ALPN, INTERCEPT_SERIAL_TAG, TUNNEL_ALPN
 from meshd.protocol.snapshot.root import (
     ACME_CERTIFICATE,
     FILE_CERTIFICATE,
@@ -255,7 +257,22 @@ async def accept(keys: TlsKeys, connection: Connection, tls: DownstreamTls, serv
     if tls.trust_anyone:
         return await _accept_any_client(connection, context, verify, server_name)
     local_uri = keys.local_uri if tls.of_the_mesh else ""
-    return await wrap_server(connection, context, verify=verify, server_name=server_name, local_uri=local_uri)
+    secured = await wrap_server(connection, context, verify=verify, server_name=server_name, local_uri=local_uri)
+    if local_uri and secured.tls is not None and INTERCEPT_SERIAL_TAG in secured.tls.peer_certificate[:_SERIAL_END]:
+        _confine_intercept(secured, secured.tls.peer_uri, local_uri, tls)
+    return secured
+
+
+_SERIAL_END: Final = 40
+"""The serial number follows only the headers and the version of a certificate (RFC 5280 section 4.1)."""
+
+
+def _confine_intercept(secured: TlsConnection, peer_uri: str, local_uri: str, tls: DownstreamTls) -> None:
+    """A laptop may also reach a proxy without its tunnel. Raises IdentityError outside of its namespace."""
+    namespace = SpiffeId.parse(peer_uri).namespace
+    if TUNNEL_ALPN not in tls.alpn and namespace != SpiffeId.parse(local_uri).namespace:
+        secured.close()
+        raise IdentityError(f"the peer is an intercept, which may call only the namespace {namespace}")
 
 
 async def _curves(connection: Connection, tls: DownstreamTls) -> tuple[str, ...]:

@@ -11,8 +11,9 @@ from typing import Final, NamedTuple, TypeVar
 
 from meshd.errors import ProtocolError
 from meshd.net.address import Address
+from meshd.protocol.snapshot.names import TUNNEL_ALPN
 
-LINK_ALPN: Final = "meshd-tunnel-1"
+LINK_ALPN: Final = TUNNEL_ALPN
 MAX_LINE_SIZE: Final = 2048
 """Bytes of a ``Hello`` or a ``Welcome``."""
 

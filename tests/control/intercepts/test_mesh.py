@@ -17,7 +17,8 @@ from meshd.protocol.messages.intercepts import CERTIFICATE_TTL, MARK_NAME, mark_
 from meshd.protocol.messages.proxy import CertificateRequest, Registration, SecretsRequest
 from meshd.proxy.tunnels.gateway import RETURN_TIME
 from meshd.testing import Mesh, respond
-from tests.support.mesh.intercepts import Laptop, audit, operators
+from meshd.testing.processes import OUTBOUND
+from tests.support.mesh.intercepts import APPLICATION, Laptop, audit, operators
 
 ALLOWED = '{apiVersion: v1, kind: Namespace, metadata: {name: staging, labels: {meshd.dev/intercept: "true"}}}'
 SITE = """
@@ -230,6 +231,35 @@ async def test_a_link_marks_a_browser_two_calls_deep(mesh: Mesh):
 
 
 @pytest.mark.slow
+async def test_an_idle_websocket_stays_open(mesh: Mesh):
+    await open_shop(mesh)
+    ann = await Laptop(mesh, "ann").intercept("api")
+    await ann.app.stop()
+
+    async def serve(listener) -> None:
+        server = await listener.accept()
+        await server.receive()
+        await server.send(b"HTTP/1.1 101 OK\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n")
+        await server.send(await server.receive())
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(serve, ann.machine.listen(APPLICATION))
+        client = await mesh.network.machine(mesh.workload("web").ip).connect(OUTBOUND)
+        lines = (
+            "GET / HTTP/1.1",
+            "host: api",
+            "connection: upgrade",
+            "upgrade: websocket",
+            f"baggage: {ann.mark['baggage']}",
+        )
+        await client.send("\r\n".join((*lines, "", "")).encode())
+        assert (await client.receive()).startswith(b"HTTP/1.1 101")
+        await trio.sleep(20)
+        await client.send(b"reload")
+        assert await client.receive() == b"reload"
+
+
+@pytest.mark.slow
 async def test_grpc_keeps_http2(mesh: Mesh):
     await open_shop(mesh, protocol="grpc")
     ann = await Laptop(mesh, "ann", respond(200, b"", trailers={"grpc-status": "5"})).intercept("api")
@@ -250,17 +280,18 @@ async def test_a_laptop_has_the_identity_and_only_the_namespace(mesh: Mesh):
 
     own = ann.sidecar.engine.config.snapshot
     assert "production" not in repr(own)
-    # The gateway refuses a changed sidecar that knows the other namespace's endpoint.
+    # A changed sidecar knows an endpoint there. The gateway refuses it, and so does that endpoint's own sidecar.
     theirs = mesh.workload("web").proxy.engine.config.snapshot
     target, billing = "outbound|80||db.staging.svc.cluster.local", "outbound|80||billing.production.svc.cluster.local"
     via = next(each for each in own.endpoints if each.cluster == target).endpoints[0].via
     cluster = attrs.evolve(next(each for each in theirs.clusters if each.name == billing), name=target)
     group = next(each for each in theirs.endpoints if each.cluster == billing)
-    group = attrs.evolve(group, cluster=target, endpoints=(attrs.evolve(group.endpoints[0], via=via),))
     clusters = tuple(cluster if each.name == target else each for each in own.clusters)
-    groups = tuple(group if each.cluster == target else each for each in own.endpoints)
-    apply(ann.sidecar.engine, attrs.evolve(own, clusters=clusters, endpoints=groups))
-    (await ann.call("GET http://db/")).expect(status=503)
+    for way, reason in ((via, "in the network tunnel"), (None, "refused certificate")):
+        changed = attrs.evolve(group, cluster=target, endpoints=(attrs.evolve(group.endpoints[0], via=way),))
+        groups = tuple(changed if each.cluster == target else each for each in own.endpoints)
+        apply(ann.sidecar.engine, attrs.evolve(own, clusters=clusters, endpoints=groups))
+        assert reason in (await ann.call("GET http://db/")).expect(status=503).reason
     assert other.requests == []
 
 
