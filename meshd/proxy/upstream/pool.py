@@ -244,7 +244,8 @@ class Connector:
         return await self._gateways.connect(network, dial, cluster.limits.connect_timeout)
 
     async def _dial_address(self, cluster: Cluster, host: Host, alpn: tuple[str, ...], address: Address) -> Connection:
-        endpoint, started = host.endpoint, trio.current_time()
+        endpoint = host.endpoint
+        started = trio.current_time()
         is_instance = endpoint.mtls and endpoint.via is None
         try:
             connection = await self._connect_tcp(host, address, host.source or cluster.source_address)
