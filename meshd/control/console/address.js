@@ -33,10 +33,10 @@ function decoded(text) {
 
 export const get = (name) => query.get(name) ?? "";
 
-export const all = () => Object.fromEntries(query);
+const all = () => Object.fromEntries(query);
 
-/** One of the keys of `choices`. The first is the default. */
-export const choice = (name, choices) => (Object.hasOwn(choices, get(name)) ? get(name) : Object.keys(choices)[0]);
+/** One of the keys of `options`. The first is the default. */
+export const choice = (name, options) => (Object.hasOwn(options, get(name)) ? get(name) : Object.keys(options)[0]);
 
 export const period = () => PERIODS[choice("period", PERIODS)];
 
@@ -95,6 +95,12 @@ export function restoreScroll() {
   for (const [name, element] of scrollers()) {
     const [top = 0, left = 0] = get(name).split("x").map(Number);
     if (get(name)) element.scrollTo(left, top);
-    restored.set(element, positionOf(element));
+    ignoreScroll(element);
   }
 }
+
+/** Keeps the present position of an element out of the address, because the reader has not chosen it. */
+export const ignoreScroll = (element) => restored.set(element, positionOf(element));
+
+/** The parameters, except for scroll positions. */
+export const choices = () => ({ ...all(), ...Object.fromEntries(scrollers().map(([name]) => [name, ""])) });

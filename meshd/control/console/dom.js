@@ -133,8 +133,9 @@ function arrange(parent, wanted) {
 }
 
 function update(old, fresh, held) {
+  if (old.isEqualNode(fresh)) return;
   if (old.nodeType === Node.TEXT_NODE) {
-    if (old.data !== fresh.data) old.data = fresh.data;
+    old.data = fresh.data;
     return;
   }
   const { value, checked } = fresh;

@@ -40,7 +40,7 @@ export function explain() {
     query: question,
     async load(ask, body) {
       callers ??= (await ask("debug/nodes")).nodes?.filter((node) => node.namespace).map((node) => `${node.namespace}/${node.service_account}`) ?? [];
-      return body ? ask("debug/explain", { body }) : [];
+      return body ? ask("debug/explain", { body }) : null;
     },
     draw: (answers) => [
       heading("Explain a request", "See how the mesh would handle a request, and which configuration decides. Nothing is sent."),

@@ -17,7 +17,8 @@ const tabs = new Map();
 for (const [name, { tab }] of PAGES) if (!tabs.has(tab)) tabs.set(tab, { name, parameters: {} });
 
 // Every page has the verdict, at least as the number beside "Findings".
-const verdict = new Source(VERDICT, draw);
+const verdict = new Source(VERDICT, drawVerdict);
+let drawnVerdict = "";
 let place;
 let page;
 let source;
@@ -52,7 +53,7 @@ function draw(isUpdate = false) {
     ? h("div.page", { "data-key": "login" }, loginForm(refusal(), page.access, reloadAll))
     : h(`div.${page.layout ?? "page"}`, {}, page.draw(data, verdict), withoutData());
   const finish = () => page.drawn?.(data, verdict, isUpdate);
-  if (isUpdate) {
+  if (isUpdate && !refusal()) {
     renewInPlace(content, element, finish);
   } else {
     removeSpace(content);
@@ -66,6 +67,14 @@ function draw(isUpdate = false) {
   drawAge();
 }
 
+/** The verdict rarely changes, and a large mesh takes long to draw. */
+function drawVerdict() {
+  const latest = JSON.stringify([verdict.value, verdict.error?.message]);
+  if (latest === drawnVerdict) return drawAge();
+  drawnVerdict = latest;
+  draw(true);
+}
+
 function withoutData() {
   const { value, error, isLoading } = source;
   if (error && !error.isTemporary && !value) return failed(page.failure ?? "Cannot show this page", error);
@@ -75,7 +84,7 @@ function withoutData() {
 
 function drawTabs() {
   const current = PAGES.get(place.name).tab;
-  if (!place.names.length) tabs.get(current).parameters = { ...address.all(), scroll: "" };
+  if (!place.names.length) tabs.get(current).parameters = address.choices();
   renew(document.querySelector("nav"), [...tabs].map(([tab, { name, parameters }]) =>
     h("a", { href: address.link([name], parameters), "aria-current": tab === current && "page" }, tab, name === "findings" && badge(verdict.value ?? []))));
 }
@@ -99,6 +108,7 @@ function drawAge() {
 
 /** Nothing that was loaded with another credential stays. */
 function reloadAll() {
+  drawnVerdict = "";
   verdict.reset();
   open();
 }

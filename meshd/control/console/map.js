@@ -13,6 +13,7 @@ const MAX_BOX_WIDTH = 260; // Fits a phone. Longer names continue on further lin
 const MAX_NAME_LINES = 4;
 const MANY = 36; // Calls; with more of them boxes and labels say less.
 const ZOOM = { least: 0.35, most: 1.6, comfortable: 0.9, readable: 0.75, leastFit: 0.6, largestFit: 1.15, step: 1.25 };
+const BOX_PADDING = 20;
 const INCIDENT_HEIGHT = 26;
 const SMALLEST_FONT = 11.5; // The font size of `.map` with the browser's default settings.
 
@@ -51,6 +52,8 @@ export class ServiceMap {
     const isHeld = inPlace && Boolean(this.plane.querySelector("a:hover, a:focus"));
     const graph = isHeld ? withLayoutOf(this.graph, latest) : latest;
     this.plane.toggleAttribute("data-held", isHeld && shapeOf(graph) !== shapeOf(latest));
+    // The map is centred, so it would move if more or fewer problems above it changed its height.
+    this.element.style.minHeight = this.element.style.maxHeight = isHeld ? `${this.height}px` : "";
     this.graph = graph;
     this.textScale = textScale(this.element);
     this.plane.style.setProperty("--text", this.textScale);
@@ -72,6 +75,7 @@ export class ServiceMap {
     this.mark();
     if (isHeld) return;
     this.scale();
+    this.height = this.element.getBoundingClientRect().height;
     if (changed) this.begin();
   }
 
@@ -88,6 +92,7 @@ export class ServiceMap {
       this.scrollToCallers();
     }
     this.start = position();
+    address.ignoreScroll(this.element);
   }
 
   scrollToCallers() {
@@ -344,7 +349,7 @@ function boxOf(box, placed, { brief, several, busy }) {
   },
     h("span.name", {}, !(brief && box.kind === "sidecar") && icon(box.kind), named(box.name)),
     several && h("span.namespace", {}, named(box.namespace)),
-    h("span.now", {}, figuresOf(box, placed.sizes)),
+    h("span.now", {}, figuresOf(box, placed)),
     shown.map((version) => h(`span.version.${overall(version)}`, {},
       named(version.name), h("span.share", {}, version.problem?.short ?? (version.errors > 0 ? `${format.percent(version.errors)} errors` : format.load(version))))),
     !brief && box.versions.length > MOST_VERSIONS && h("span.version", {}, `${box.versions.length - MOST_VERSIONS} more`),
@@ -352,12 +357,13 @@ function boxOf(box, placed, { brief, several, busy }) {
 }
 
 /** The load of a service, and what fails. Smaller boxes have room for only one of them. */
-function figuresOf(box, sizes) {
+function figuresOf(box, { sizes, boxes }) {
   if (box.problem) return h("strong", {}, sizes === SIZES.roomy && box.problem.level === "error" ? box.problem.text : box.problem.short);
   const load = loadOf(box);
   if (!box.errors && !box.refused) return load;
   const lost = box.errors ? `${format.percent(box.errors)} errors` : `${format.percent(box.refused)} refused`;
-  return [sizes === SIZES.roomy && `${load} `, h("strong", {}, lost)];
+  const fits = sizes === SIZES.roomy && widthOf(`${load} ${lost}`) + BOX_PADDING <= boxes.get(box.id).width;
+  return [fits && `${load} `, h("strong", {}, lost)];
 }
 
 const KINDS = { gateway: "gateway", outside: "outside the mesh", unknown: "callers without a sidecar" };

@@ -34,7 +34,7 @@ export const preview = () => ({
   failure: "Cannot preview this change",
   query: change,
   async load(ask, body) {
-    if (!body) return {};
+    if (!body) return null;
     const changed = await ask("debug/apply", { body: { texts: body.files, dry_run: true }, timeout: TIMEOUT_MS });
     try {
       return { changed, traffic: await ask("debug/traffic", { body, timeout: TIMEOUT_MS }) };
@@ -46,7 +46,7 @@ export const preview = () => ({
   draw: (result) => [
     heading("Preview a change", "See how a configuration change would affect recent requests. Nothing is applied."),
     form(),
-    h("div.result", { "aria-live": "polite" }, change() && result?.changed && [
+    h("div.result", { "aria-live": "polite" }, change() && result && [
       changes(result.changed),
       result.error ? failed("Cannot evaluate the recorded requests", result.error) : effect(result.traffic),
     ]),

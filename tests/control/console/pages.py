@@ -116,3 +116,9 @@ def complete(page: Any, shown: ConsolePage) -> None:
         page.get_by_role("button", name=shown.button).click()
     page.locator(shown.content).first.wait_for()
     settle(page)
+
+
+def log_in(page: Any, credential: str) -> None:
+    page.get_by_label("credential").fill(credential)
+    page.get_by_role("button", name="Log in").click()
+    settle(page)

@@ -2,12 +2,19 @@
 
 from __future__ import annotations
 
+import re
+import ssl
+from contextlib import closing
+from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
+import trustme
 
+from tests.control.console.pages import advance, log_in, settle
 from tests.support.builders.sites import Store
 from tests.support.system.browser import Open
+from tests.support.system.http import Handler, ThreadedServer
 from tests.support.system.programs import finished, running
 
 pytestmark = pytest.mark.slow
@@ -57,3 +64,60 @@ def test_from_the_first_proxy_that_is_missing_to_an_operators_look(tmp_path: Pat
         page.locator(".way").wait_for()
         page.get_by_role("link", name="Requests").click()
         page.get_by_text("No requests in the last minute.").wait_for()
+
+
+def test_behind_a_tls_proxy(tmp_path: Path, look: Open) -> None:
+    store, state = tmp_path / "store", ("--state", str(tmp_path / "state"))
+    store.mkdir()
+    (store / "web.yaml").write_text(WEB)
+    flags = ("--store", str(store), *state, "--listen", "127.0.0.1:0", "--console", "127.0.0.1:0")
+    with running(tmp_path, "control", *flags, "--private-console") as control:
+        console = control.wait_for(r"the web console is available at=http://(\S+)/")[1]
+        _, added = finished(tmp_path, "operator", "add", "anna", "--role", "editor", *state, "-o", "json")
+        with TlsProxy(console) as proxy:
+            # The control plane does not know this name. Chromium resolves it to loopback on its own.
+            page = look("preview", at=f"https://console.localhost:{proxy.server_port}/mesh")
+            log_in(page, "meshdop1.anna.wrong")
+            page.get_by_text("does not accept this credential").wait_for()
+            assert page.get_by_text("not encrypted").count() == 0
+            log_in(page, added.partition('"credential": "')[2].partition('"')[0])
+            page.get_by_label("New or changed resources").fill("kind: Service\nmetadata:\n  name: [web\nspec: {}\n")
+            page.get_by_role("button", name="Preview").click()
+            assert re.search(r"change\.yaml:[34]:\d+ .*expected", page.locator(".finding.bad").inner_text())
+            page.get_by_role("link", name="Requests").click()
+            page.get_by_text("No requests in the last minute.").wait_for()
+            settle(page)
+            control.kill()
+            advance(page, 2)
+            page.locator(".old .banner", has_text="The control plane is not responding.").wait_for()
+
+
+class TlsProxy(ThreadedServer):
+    """Serves the console below ``/mesh/``, and keeps the Host header."""
+
+    def __init__(self, console: str) -> None:
+        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        trustme.CA().issue_cert("console.localhost").configure_cert(tls)
+        super().__init__(Forwarder, tls=tls)
+        self.console = console
+
+
+class Forwarder(Handler):
+    server: TlsProxy
+
+    def do_GET(self) -> None:
+        if not self.path.startswith("/mesh/"):
+            self.reply(404, b"")
+            return
+        body = self.rfile.read(int(self.headers["content-length"] or 0))
+        with closing(HTTPConnection(self.server.console)) as upstream:
+            try:
+                upstream.request(self.command, self.path.removeprefix("/mesh"), body or None, dict(self.headers))
+                response = upstream.getresponse()
+            except ConnectionError:
+                self.reply(502, b"Bad Gateway")
+                return
+            headers = [(name, value) for name, value in response.getheaders() if name != "content-length"]
+            self.reply(response.status, response.read(), headers)
+
+    do_HEAD = do_POST = do_GET

@@ -1,0 +1,139 @@
+"""Sorting, forms and large text, in Chromium."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import attrs
+import pytest
+
+from meshd.analysis.explain.config import MeshConfiguration
+from meshd.protocol.messages.health import INCIDENTS, TRAFFIC, HealthResponse, Line
+from meshd.protocol.messages.operator import ChangeResponse, ObjectChange
+from tests.control.console import fake
+from tests.control.console.fake import FakeControl
+from tests.control.console.meshes import MESHES, NOW, REQUESTS
+from tests.control.console.pages import PAGES, RATINGS, REVIEWS, ConsolePage, advance, choose, complete, settle
+from tests.support.builders.documents import documents
+from tests.support.builders.resources import joined, resource
+from tests.support.system.browser import DESKTOP, PHONE, Open
+
+pytestmark = pytest.mark.slow
+
+FORMS = {shown.route: shown for shown in PAGES if shown.button}
+
+
+def last_body(control: FakeControl, path: str) -> Any:
+    return [body for _, asked, body in control.asked if asked.startswith(path)][-1]
+
+
+def test_a_column_sorts_by_its_values(look: Open) -> None:
+    page = look(f"service/{REVIEWS}", PHONE)
+    routes, instances = (page.get_by_role("region", name=name) for name in ("Routes in", "Instances"))
+    orders = []
+    for _ in range(3):
+        routes.get_by_role("button", name="p99").click()
+        orders.append([text.split()[-1] for text in routes.locator("tbody th").all_inner_texts()])
+    assert orders == [
+        ["/reviews/*", "/reviews", "/reviews/*/photos", "routes"],
+        ["routes", "/reviews/*/photos", "/reviews/*", "/reviews"],
+        ["/reviews/*", "/reviews", "/reviews/*/photos", "routes"],
+    ]
+    assert "sort" not in page.url
+    instances.get_by_role("button", name="Version").click()
+    assert instances.locator("[data-label=Version]").all_inner_texts() == ["v1", "v2", "v3"]
+
+
+@pytest.mark.parametrize("shown", FORMS.values(), ids=str)
+def test_a_result_goes_when_its_input_changes(look: Open, control: FakeControl, shown: ConsolePage) -> None:
+    page = look(shown.place)
+    complete(page, shown)
+    page.locator("textarea").press_sequentially("\n")
+    assert page.locator(".result").inner_text() == ""
+    assert page.locator("textarea").input_value().count("\n") == 1
+    page.reload()
+    advance(page, 10)
+    assert page.locator(".result").inner_text() == ""
+    assert sum(path == shown.path for _, path, _ in control.asked) == 1
+
+
+def test_secret_headers_stay_out_of_the_address(look: Open, control: FakeControl) -> None:
+    page = look("explain")
+    headers = ["end-user: jason", "Authorization: Bearer hidden", "x-api-key: hidden"]
+    choose(page, {"URL": "http://reviews:9080/", "Headers, one per line": "\n".join(headers)})
+    page.get_by_role("button", name="Explain").click()
+    page.reload()
+    page.locator(".way").wait_for()
+    assert last_body(control, "/debug/explain")["calls"][0]["headers"] == headers
+    assert ("jason" in page.url, "hidden" in page.url) == (True, False)
+
+
+@pytest.mark.parametrize(("percent", "state"), [(100, "bad"), (30, "fair")])
+def test_an_injected_error_is_not_green(look: Open, monkeypatch: pytest.MonkeyPatch, percent: int, state: str) -> None:
+    fault = f"{{abort: {{httpStatus: 500, percentage: {{value: {percent}}}}}}}"
+    route = f"{{hosts: [web], http: [{{fault: {fault}, route: [{{destination: {{host: web}}}}]}}]}}"
+    service = resource("Service", "web", "{ports: [{name: http, port: 80}]}")
+    text = joined(service, resource("VirtualService", "web", route))
+    monkeypatch.setattr(fake, "WORLD", MeshConfiguration.of(documents(text)))
+    page = look("explain?url=http://web/&from=default/nobody")
+    page.locator(f".finding.{state}", has_text="A fault is injected").wait_for()
+    assert page.locator(".result code", has_text="meshd explain --labels KEY=VALUE").count()
+    assert page.locator(".result").inner_text().count("--") == page.locator(".result code", has_text="--").count()
+
+
+def test_preview_lists_only_changed_resources(look: Open, control: FakeControl) -> None:
+    same, new = ObjectChange("unchanged", "Service default/same"), ObjectChange("created", "Service default/new")
+    control.answers["/debug/apply"] = (200, ChangeResponse("1", (same, new)))
+    page = look("preview")
+    complete(page, FORMS["preview"])
+    assert page.locator(".because").all_inner_texts() == ["Service default/new"]
+    control.answers["/debug/apply"] = (200, ChangeResponse("1", (same,)))
+    page.get_by_role("button", name="Preview").click()
+    page.get_by_role("heading", name="No resources would change").wait_for()
+
+
+def test_a_path_is_sent_encoded_and_a_cut_list_says_so(look: Open, control: FakeControl) -> None:
+    control.answers["/debug/requests"] = (200, REQUESTS | {"more": True})
+    page = look("requests")
+    choose(page, {"Path": "/büch%20er"})
+    settle(page)
+    assert last_body(control, "/debug/requests")["path"] == "/b%C3%BCch%20er"
+    assert page.locator(".partial").count() == 1
+
+
+def test_errors_come_first_and_lead_to_their_service(look: Open, control: FakeControl) -> None:
+    lines = (Line(INCIDENTS, "warning", "slow", service=RATINGS), Line(TRAFFIC, "error", "down", service=REVIEWS))
+    control.answers["/debug/verdict"] = (200, HealthResponse(NOW, lines))
+    page = look()
+    page.locator(".verdict li").first.get_by_role("link").click()
+    page.get_by_role("heading", name="reviews", exact=True).wait_for()
+
+
+def test_data_is_old_while_paused_or_late(look: Open, control: FakeControl) -> None:
+    page = look()
+    page.locator(".box").first.wait_for()
+    page.get_by_role("button", name="Pause").click()
+    page.locator(".old .banner", has_text="Updates are paused.").wait_for()
+    page.get_by_role("button", name="Pause").click()
+    settle(page)
+    # Only this request hangs.
+    page.route("**/debug/graph*", lambda _: None)
+    page.clock.fast_forward(10_000)
+    page.locator(".old .banner", has_text="has not sent new data").wait_for()
+
+
+CUT_TEXTS = """(boxes) => boxes.filter((box) => box.scrollWidth > box.clientWidth + 1 || box.scrollHeight > box.clientHeight + 1)
+  .map((box) => box.innerText)"""
+
+
+@pytest.mark.parametrize(("size", "font"), [(DESKTOP, 32), ((2400, 900), 16)], ids=["large font", "wide window"])
+def test_large_text_fits_into_the_boxes(look: Open, control: FakeControl, size: tuple[int, int], font: int) -> None:
+    mesh = MESHES["failing"]
+    edges = tuple(attrs.evolve(each, rate=123_456.0, errors=0.9995) for each in mesh.edges)
+    control.answers["/debug/graph"] = (200, attrs.evolve(mesh, edges=edges))
+    page = look(size=size)
+    page.context.new_cdp_session(page).send("Page.setFontSizes", {"fontSizes": {"standard": font}})
+    page.reload()
+    page.locator(".box").first.wait_for()
+    assert page.locator(".box").first.evaluate("(box) => getComputedStyle(box).fontSize") == f"{12.5 * font / 16:g}px"
+    assert page.locator(".box, .now").evaluate_all(CUT_TEXTS) == []
