@@ -140,6 +140,7 @@ COSTLY_IN_PROXY = {
     "meshd.proxy.services": 199,
     "meshd.policy.local_replies": 176,
     "meshd.protocol.snapshot.catalog": 120,
+    "meshd.proxy.http.intercepts": 113,
     "meshd.protocol.snapshot.mutations": 101,
     "meshd.proxy.http.sessions": 94,
     "meshd.proxy.upstream.weights": 92,

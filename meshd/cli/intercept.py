@@ -7,8 +7,9 @@ from typing import Annotated, Final
 
 import typer
 
-from meshd.app.settings import ServiceBind
+from meshd.app.settings import ControlAccess, ServiceBind
 from meshd.cli.options import parsers
+from meshd.errors import MeshdError
 from meshd.net.address import Address
 
 _TARGET: Final = re.compile(
@@ -75,9 +76,7 @@ def intercept(
         raise typer.BadParameter("the port of an application cannot be 0", param_hint="--upstream")
     from meshd.app.proxy.command import check_program
     from meshd.app.proxy.intercept import InterceptSettings, run
-    from meshd.app.settings import ControlAccess
     from meshd.cli.clients.control import api_service, query_control_plane, require_access
-    from meshd.errors import MeshdError
     from meshd.protocol.messages.intercepts import InterceptPlan, InterceptRequest
 
     check_program(command[0])
