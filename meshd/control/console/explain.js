@@ -40,7 +40,12 @@ export function explain() {
     query: question,
     async load(ask, body) {
       callers ??= (await ask("debug/nodes")).nodes?.filter((node) => node.namespace).map((node) => `${node.namespace}/${node.service_account}`) ?? [];
-      return body ? ask("debug/explain", { body }) : null;
+      try {
+        return body && (await ask("debug/explain", { body }));
+      } catch (error) {
+        if (error.status === 400) error.message = advice(error.message);
+        throw error;
+      }
     },
     draw: (answers) => [
       heading("Explain a request", "See how the mesh would handle a request, and which configuration decides. Nothing is sent."),

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
 from typing import Any, Final
 
@@ -17,6 +17,8 @@ from meshd.text import format_count
 
 Row = Mapping[str, Any]
 """A row of ``meshd proxy-status``."""
+
+MAX_NAMED_SERVICES: Final = 5
 
 _DISCONNECTED: Final = (
     (
@@ -127,8 +129,10 @@ def _connection_lines(rows: Sequence[Row]) -> Iterator[Line]:
         hint = "start one with `meshd sidecar --upstream :8080 --service NAME`"
         yield Line(PROXIES, WARNING, "no proxy is connected", hint=hint)
     for status, description, hint in _DISCONNECTED:
-        absent = [f"{row['name']}: {row['absent']}" for row in rows if row["status"] == status]
-        yield from report(PROXIES, ERROR, description.about(len(absent), len(rows)), absent, hint)
+        if absent := [row for row in rows if row["status"] == status]:
+            details = first_details([f"{row['name']}: {row['absent']}" for row in absent])
+            text = description.about(len(absent), len(rows))
+            yield Line(PROXIES, ERROR, text, details, hint, services=_services_of(absent))
     if rows and not any(row["absent"] for row in rows):
         yield Line(PROXIES, OK, f"{format_count(len(rows), 'proxy', 'proxies')}, all connected")
 
@@ -148,7 +152,14 @@ def _failure_line(check: _ProxyCheck, rows: Sequence[Row], total: int, updating:
     lasting = [(name, reason) for name, reason in failed if not (check.follows_changes and name in updating)]
     problems = [f"{name}: {reason}" for name, reason in lasting or failed]
     text = check.failure_text.about(len(problems), total)
-    return Line(PROXIES, check.state if lasting else OK, text, first_details(problems), check.hint)
+    names = {name for name, _ in lasting or failed}
+    services = _services_of(row for row in rows if row["name"] in names)
+    return Line(PROXIES, check.state if lasting else OK, text, first_details(problems), check.hint, services=services)
+
+
+def _services_of(rows: Iterable[Row]) -> tuple[str, ...]:
+    names = dict.fromkeys(f"{row['service']}.{row['namespace']}" for row in rows if row["service"])
+    return tuple(names)[:MAX_NAMED_SERVICES]
 
 
 def _waits_for_configuration(row: Row) -> bool:

@@ -67,6 +67,8 @@ class Line:
     """With the state ``ok``: nothing shows a fault, but nothing shows that it works either."""
     unknown: tuple[Unknown, ...] = ()
     """Why this check could not be made. ``state`` then only decides about metrics and notifications."""
+    services: tuple[str, ...] = ()
+    """For a line about proxies: the first of their services, each as ``NAME.NAMESPACE``."""
 
 
 @attrs.frozen

@@ -108,6 +108,15 @@ def test_who_is_not_there() -> None:
     )
 
 
+def test_a_line_about_proxies_names_their_services() -> None:
+    def services(nodes: NodesResponse) -> list[tuple[str, ...]]:
+        return [line.services for line in check_nodes(nodes, NOW) if line.state != OK]
+
+    named = [(f"{OTHER.service}.shop",)]
+    assert services(NodesResponse((WELL,), silent=(SilentNode(OTHER, NOW - 60),))) == named
+    assert services(NodesResponse((WELL, attrs.evolve(OTHER, status="REFUSED")))) == named
+
+
 def good(*nodes: NodeStatus, **more: Any) -> list[str]:
     """The texts of the checks without a problem."""
     return [line.text for line in check_proxies(status_rows(NodesResponse(nodes, **more)), NOW) if line.state == OK]

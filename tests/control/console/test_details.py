@@ -81,6 +81,11 @@ def test_an_injected_error_is_not_green(look: Open, monkeypatch: pytest.MonkeyPa
     assert page.locator(".result").inner_text().count("--") == page.locator(".result code", has_text="--").count()
 
 
+def test_an_error_of_explain_names_the_field(look: Open, control: FakeControl) -> None:
+    control.answers["/debug/explain"] = (400, {"code": "bad_request", "message": "name a workload with --from"})
+    look("explain?url=http://web/").get_by_text('name a workload with "From"').wait_for()
+
+
 def test_preview_lists_only_changed_resources(look: Open, control: FakeControl) -> None:
     same, new = ObjectChange("unchanged", "Service default/same"), ObjectChange("created", "Service default/new")
     control.answers["/debug/apply"] = (200, ChangeResponse("1", (same, new)))
