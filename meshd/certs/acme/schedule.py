@@ -13,6 +13,7 @@ import attrs
 
 from meshd.certs.acme.messages import RenewalWindow
 from meshd.certs.acme.problems import RATE_LIMITED, AcmeError
+from meshd.certs.expiry import warning_start
 from meshd.units import DAYS, HOURS, MINUTES, SECONDS
 
 RENEW_AFTER: Final = 2 / 3
@@ -37,8 +38,8 @@ MIN_RETRY_DELAY: Final = 10 * SECONDS
 MIN_VALIDATION_DELAY: Final = 1 * MINUTES
 """The shortest pauses that the end of a certificate can cause. Failed validations count for a rate limit."""
 
-RETRY_FRACTION: Final = 0.1
-"""The last fraction of a lifetime is reserved for retries, even if the authority recommends a renewal in it."""
+WARNING_MARGIN: Final = 0.25
+"""A renewal begins this part of the warning period before it, even if the authority recommends a later time."""
 MIN_RENEWAL_AGE: Final = 1 * DAYS
 MIN_RENEWAL_FRACTION: Final = 0.1
 """The age before which no certificate is renewed: a day, or this fraction of a shorter lifetime."""
@@ -74,7 +75,8 @@ def recommended_time(window: RenewalWindow, lifetime: Lifetime, planned: float, 
         draw: A random number in [0, 1], which chooses another time in the window.
     """
     length = lifetime.not_after - lifetime.not_before
-    latest = lifetime.not_after - length * RETRY_FRACTION
+    warns_at = warning_start(lifetime.not_before, lifetime.not_after)
+    latest = warns_at - (lifetime.not_after - warns_at) * WARNING_MARGIN
     if window.start <= planned <= window.end:
         return min(planned, latest)
     chosen = window.start + (window.end - window.start) * draw

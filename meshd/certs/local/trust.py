@@ -35,7 +35,7 @@ def trust_commands(root: str, path: str, platform: str) -> dict[str, str]:
 def _node_command(file: str, name: str) -> str:
     """Node.js takes one file, and looks for a relative one in the directory of each process."""
     # The substitution reads the files before the shell empties the target, which is one of them the second time.
-    read = f'roots=$(awk 1 "${{NODE_EXTRA_CA_CERTS:-/dev/null}}" {file})'
+    read = f'roots=$(cat "${{NODE_EXTRA_CA_CERTS:-}}" 2>/dev/null || :; echo; cat {file})'
     return f'{read} && printf "%s\\n" "$roots" > ~/.{name}.pem && export NODE_EXTRA_CA_CERTS=~/.{name}.pem'
 
 

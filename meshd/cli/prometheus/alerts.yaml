@@ -38,6 +38,8 @@ groups:
     expr: min by (list) (meshd_revocation_list_warning_timestamp_seconds) < time()
   - alert: CertificateNotRenewed
     annotations: {summary: "The certificate of a proxy of {{ or $labels.service $labels.pod $labels.instance }} has not been renewed in time"}
+    # A proxy that starts has no certificate yet.
+    for: 2m
     expr: meshd_cert_warning_timestamp_seconds < time()
   - alert: ConfigurationRejected
     annotations: {summary: "A proxy of {{ or $labels.service $labels.pod $labels.instance }} has rejected the current configuration"}

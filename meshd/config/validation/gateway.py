@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from functools import partial
 
 import attrs
@@ -38,6 +38,7 @@ _CREDENTIAL_FIELDS = ("credentialName", "credentialNames")
 _CLIENT_RESTRICTIONS = ("subjectAltNames", "verifyCertificateSpki", "verifyCertificateHash")
 _ALPN_PROTOCOL = re.compile(r"[!-+\--~]{1,255}")
 """The length is that of RFC 7301. Envoy would split a name at a comma."""
+_HTTP_PROTOCOLS = frozenset({"h2", "http/1.1"})
 _HASH = re.compile(r"[0-9A-Fa-f]{64}")
 _KEY_HASH = re.compile(r"[0-9A-Za-z+/]{43}=")
 
@@ -64,6 +65,15 @@ def check_server_tls(tls: ServerTLSSettings, path: Path) -> Iterator[Problem]:
     elif tls.mode in _CERTIFICATE_MODES:
         yield from _check_certificates(tls, path)
     yield from _check_client_restrictions(tls, path)
+
+
+def _check_http_alpn(names: Sequence[str], path: Path) -> Iterator[Problem]:
+    """Istio accepts any name, so these are only warnings."""
+    is_reachable = not _HTTP_PROTOCOLS.isdisjoint(names)
+    effect = "a client that selects it fails" if is_reachable else "no browser or curl can connect"
+    for name_path, name in with_paths(names, *path):
+        if name not in _HTTP_PROTOCOLS and name != "http/1.0" and _ALPN_PROTOCOL.fullmatch(name):
+            yield warning(name_path, f"an HTTPS server does not speak {name}, so {effect}: write h2 or http/1.1")
 
 
 def _check_client_restrictions(tls: ServerTLSSettings, path: Path) -> Iterator[Problem]:
@@ -271,6 +281,8 @@ def _check_server(server: Server, path: Path) -> Iterator[Problem]:
         )
         yield error((*path, "tls"), message, at_value=False)
     yield from check_server_tls(_with_any_certificate(server).tls or tls, (*path, "tls"))
+    if protocol == "HTTPS" and tls.mode in _CERTIFICATE_MODES:
+        yield from _check_http_alpn(tls.alpnProtocols, (*path, "tls", "alpnProtocols"))
     if protocol in fields.OPAQUE or (protocol in fields.HTTP and not _only_redirects(tls)):
         reason = f"{protocol} cannot have TLS settings; write protocol {'HTTPS' if protocol in fields.HTTP else 'TLS'} to terminate TLS"
         yield error((*path, "tls"), reason, at_value=False)

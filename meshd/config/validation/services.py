@@ -185,8 +185,8 @@ def _check_addresses(entry: ServiceEntry, path: Path) -> Iterator[Problem]:
         elif _is_catch_all(address):
             yield warning(
                 address_path,
-                f"with {address}, the entry can match unrelated destinations on its ports, although "
-                'outboundTrafficPolicy is REGISTRY_ONLY: list the addresses of the service, and set exportTo: ["."]',
+                f"with {address}, the entry can match unrelated destinations on its ports, even if "
+                "outboundTrafficPolicy is REGISTRY_ONLY: list the addresses of the service",
             )
 
 

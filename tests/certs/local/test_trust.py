@@ -44,6 +44,11 @@ def test_node_gets_all_roots_in_any_directory(home, earlier):
         assert (home / f"{name} root.crt").read_text() + "\n" in bundle
 
 
+def test_node_may_name_a_deleted_file(home):
+    adding = commands(home, "Node.js", "first")
+    assert "BEGIN CERTIFICATE" in shell(home, "NODE_EXTRA_CA_CERTS=gone", *adding, 'cat "$NODE_EXTRA_CA_CERTS"')
+
+
 @pytest.mark.skipif(shutil.which("certutil") is None, reason="there is no chromium or no certutil on PATH")
 @pytest.mark.parametrize(
     ("before", "after"),

@@ -164,5 +164,9 @@ def test_alpn_protocols() -> None:
     for name in ("''", "x" * 256, "é", "'h2,http/1.1'"):
         [invalid] = found(name)
         assert invalid.startswith("error spec.servers[0].tls.alpnProtocols[0]: a protocol name has 1 to 255")
+    [mistyped] = found("http1.1")
+    assert "does not speak http1.1, so no browser or curl can connect" in mistyped
+    [further] = found("h2, h3")
+    assert "alpnProtocols[1]: an HTTPS server does not speak h3, so a client that selects it fails" in further
     [unused] = found("h2", "ISTIO_MUTUAL")
     assert unused.startswith("warning MD0005 spec.servers[0].tls.alpnProtocols: it has no effect with ISTIO_MUTUAL")

@@ -24,6 +24,8 @@ LIMITS: Final = Limits(answer=10 * SECONDS, total=10 * SECONDS, body=1 * MIB, tr
 MAX_URL_FILE_SIZE: Final = 8 * KIB
 _ERROR_CODE: Final = re.compile(rb"[a-z_]{1,50}")
 """The body of Slack's errors, such as ``channel_is_archived``."""
+_CONNECTOR_ERROR: Final = re.compile(rb"Webhook message delivery failed|Teams endpoint returned HTTP error")
+"""A connector of Teams reports failures, such as its rate limit, with the status 200."""
 _URL_STATUSES: Final = frozenset({401, 403, 404, 405, 410})
 _URL_ERROR: Final = re.compile(rb"(?i)invalid.webhook|webhook\.invalid|token|api.key|api.version")
 """Mattermost, Google Chat and Teams respond with 400 to a wrong URL, and to a message that they cannot take."""
@@ -60,9 +62,11 @@ class Receiver:
         service = Service(name, url, trust=Trust(self.settings.roots), limits=LIMITS, external=True)
         try:
             with closing(ServiceClient(service, self.context)) as client:
-                await client.request("POST", headers=[("content-type", "application/json")], body=body)
+                response = await client.request("POST", headers=[("content-type", "application/json")], body=body)
         except ServiceError as error:
             raise PostFailed(_describe(error, service, chat), error.retry_after) from None
+        if _CONNECTOR_ERROR.search(response.body):
+            raise PostFailed(f"{name} has accepted the request, but reports that it could not post the message")
 
 
 def _read_url_file(path: Path) -> str:

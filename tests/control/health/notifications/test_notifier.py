@@ -221,6 +221,7 @@ async def test_the_file_with_the_url_may_come_later(site, autojump_clock, caplog
         (answer(308, headers=[(b"location", f"https://{HOST}{PATH}".encode())]), "check the URL and its scheme"),
         (answer(400, b'Unknown name "x"'), "status 400; it does not accept the message, which has the format of Slack"),
         (answer(413, b"1 token too many"), "status 413; it does not accept the message"),
+        (answer(200, b"Microsoft Teams endpoint returned HTTP error 429"), "could not post the message"),
         (hang(), "timeout after 10 s"),
     ],
 )
