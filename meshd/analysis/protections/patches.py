@@ -11,7 +11,7 @@ from meshd.analysis.analyzers.meshd.idle_limits import NEVER_ENABLED, idle_reaso
 from meshd.analysis.analyzers.meshd.protections import PATCH_WITHOUT_EFFECT
 from meshd.analysis.analyzers.typos import Names
 from meshd.analysis.protections.coverage import Coverage, Evidence, KnownProxy, is_default_gateway
-from meshd.analysis.protections.selectors import other_namespace
+from meshd.analysis.protections.selectors import has_copy, move_hint, other_namespace
 from meshd.config.compiler.patches import PatchUsage, envoy_filters_for, patches_for
 from meshd.config.compiler.snapshot import patch_usage
 from meshd.config.kinds.problems import ANY_RESOURCE, ANY_ROUTE, MissingTarget, Problem
@@ -84,6 +84,9 @@ class _PatchCheck:
             known = (
                 each for each in self._proxies if each.evidence is not Evidence.ASSUMED or is_default_gateway(each)
             )
+            known = (
+                each for each in known if not has_copy(self._coverage, envoy_filter.resource, each.scope.namespace)
+            )
             for proxy in islice(
                 (each for each in known if selects_labels(workloads.labels, dict(each.scope.labels))), 1
             ):
@@ -92,7 +95,7 @@ class _PatchCheck:
                 yield PATCH_WITHOUT_EFFECT.problem(
                     ("spec", "workloadSelector"),
                     f"its patches change nothing: they apply only in namespace {workloads.namespace}, but {proxy} "
-                    f"{location}; set metadata.namespace to {namespace}",
+                    f"{location}; {move_hint(self._coverage, envoy_filter.resource, namespace)}",
                     missing=missing,
                 )
 

@@ -31,6 +31,7 @@ from meshd.config.model.hosts import service_host
 from meshd.config.model.replacement import replaced_labels, selects_labels
 from meshd.config.model.resource import selector_labels, target_refs
 from meshd.config.model.unsupported.search import POLICIES
+from meshd.config.yaml.namespaces import directory_namespace
 from meshd.grouping import grouped
 
 MAX_COMPARED_NAMES: Final = 200
@@ -84,8 +85,9 @@ class SelectorCheck:
         name, mesh = f"{target.kind} {target.name}", self._coverage.mesh
         namespaces = self._target_namespaces.get(name, [])
         if policy.namespace not in namespaces:
-            if namespaces:
-                return f"its target {name} is in another namespace; set metadata.namespace to {min(namespaces)}"
+            if others := [each for each in namespaces if not has_copy(self._coverage, str(policy), each)]:
+                hint = move_hint(self._coverage, str(policy), min(others))
+                return f"its target {name} is in another namespace; {hint}"
             api = " of the Gateway API" if target.kind == "Gateway" else ""
             cause = f"namespace {policy.namespace} has no {name}{api}; correct the target, or use a selector"
             return cause if self._coverage.config.proxies or self._target_namespaces else ""
@@ -110,25 +112,36 @@ class SelectorCheck:
             return cause
         visible = self._proxies if namespace is None else self._by_namespace.get(namespace, [])
         is_awaited = any(_may_have(proxy, labels) for proxy in visible)
-        candidates = self._by_label.get(next(iter(labels.items())), []) if labels else []
-        for proxy in candidates:
+        for proxy in self._candidates(policy, labels):
             if not selects_labels(labels.items(), dict(proxy.scope.labels)) or (is_awaited and not proxy.is_gateway):
                 continue
             if proxy.evidence is not Evidence.ASSUMED or is_default_gateway(proxy):
                 location, missing = other_namespace(proxy)
                 return _Cause(
                     f"it applies only in namespace {policy.namespace}, but {proxy} with {labels_text(labels)} "
-                    f"{location}; set metadata.namespace to {proxy.scope.namespace}",
+                    f"{location}; {move_hint(self._coverage, str(policy), proxy.scope.namespace)}",
                     missing,
                 )
             if proxy.is_gateway:
                 return _Cause("")  # A Gateway does not say in which namespace its proxies run.
         running = [proxy for proxy in visible if proxy.evidence is Evidence.RUNNING]
-        if not self._knows_workloads or (is_awaited and not _has_misspelt_name(labels, running)):
+        if not self._expects_workloads(policy) or (is_awaited and not _has_misspelt_name(labels, running)):
             return _Cause("")
         similar = _similar_label(labels, visible)
         missing = MissingTarget(MissingKind.WORKLOAD, similar=similar)
         return _Cause(self._missing_workload(policy, labels, namespace, similar), missing)
+
+    def _candidates(self, policy: Policy, labels: Mapping[str, str]) -> list[KnownProxy]:
+        """The proxies of any namespace that a policy may be meant for."""
+        proxies = self._by_label.get(next(iter(labels.items())), []) if labels else []
+        return [each for each in proxies if not has_copy(self._coverage, str(policy), each.scope.namespace)]
+
+    def _expects_workloads(self, policy: Policy) -> bool:
+        """The same files may serve several namespaces, and one of those may not have started yet."""
+        started = self._by_namespace
+        if policy.namespace not in started and any(has_copy(self._coverage, str(policy), each) for each in started):
+            return False
+        return self._knows_workloads
 
     def _without_sidecar(self, labels: Mapping[str, str], namespace: str | None) -> _Cause | None:
         config = self._coverage.config
@@ -216,6 +229,25 @@ def _similar_label(labels: Mapping[str, str], proxies: list[KnownProxy]) -> str:
     if len(proxies) > MAX_COMPARED_NAMES:
         return ""
     return misspelt_label(labels, (label for proxy in proxies for label in proxy.scope.labels))
+
+
+def _is_confined(coverage: Coverage, resource: str) -> bool:
+    """Whether a resource is in a namespace directory, which decides its namespace."""
+    document = coverage.config.places.document(resource)
+    return document is not None and directory_namespace(document.origin.file) is not None
+
+
+def has_copy(coverage: Coverage, resource: str, namespace: str) -> bool:
+    """Whether a resource of a namespace directory also exists in another namespace, and so is not meant for that one."""
+    kind, name = resource.partition(" ")[0], resource.rpartition("/")[2]
+    return _is_confined(coverage, resource) and bool(coverage.config.places.document(f"{kind} {namespace}/{name}"))
+
+
+def move_hint(coverage: Coverage, resource: str, namespace: str) -> str:
+    """How to give a resource another namespace."""
+    if _is_confined(coverage, resource):
+        return f"its directory sets its namespace, so move it to a file for {namespace}"
+    return f"set metadata.namespace to {namespace}"
 
 
 def other_namespace(proxy: KnownProxy) -> tuple[str, MissingTarget]:

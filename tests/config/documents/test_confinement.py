@@ -4,6 +4,9 @@ from pathlib import Path
 
 import pytest
 
+from meshd.analysis.explain.config import MeshConfiguration
+from meshd.analysis.protections.coverage import Coverage
+from meshd.analysis.protections.findings import running_findings
 from meshd.analysis.repository.listing import list_files
 from meshd.app.control.settings import ControlSettings
 from meshd.app.control.stores import open_store
@@ -22,7 +25,8 @@ from meshd.testing import Mesh
 from meshd.testing.cases.reader import read_suites
 from meshd.testing.cases.runner import Options, run_suite
 from meshd.testing.config import yaml_files
-from tests.support.builders.resources import resource
+from tests.support.builders.resources import deployment, resource
+from tests.support.mesh.proxies import GATEWAY
 from tests.support.mesh.shop import Open, open_shop
 
 __all__ = ["open_shop"]
@@ -261,3 +265,31 @@ def test_a_store_cannot_be_in_a_namespace_directory(tmp_path):
     settings = ControlSettings(store=tmp_path / "namespace=shop/mesh", state=tmp_path)
     with pytest.raises(StartError, match="name the directory that contains namespace=shop"):
         open_store(None, settings, tmp_path, None, None)
+
+
+LIMIT = (
+    "configPatches: [{applyTo: HTTP_FILTER, patch: {operation: INSERT_BEFORE, value: {name: envoy.filters.http.local_ratelimit,"
+    " typed_config: {'@type': type.googleapis.com/envoy.extensions.filters.http.local_ratelimit.v3.LocalRateLimit,"
+    " stat_prefix: a}}}}]"
+)
+
+
+@pytest.mark.parametrize(
+    ("kind", "spec"),
+    [
+        ("AuthorizationPolicy", "{selector: {matchLabels: {LABEL}}}"),
+        ("EnvoyFilter", f"{{workloadSelector: {{labels: {{LABEL}}}}, {LIMIT}}}"),
+    ],
+)
+def test_no_advice_to_change_the_namespace(kind, spec):
+    def messages(label, *namespaces):
+        entries = read_entries(LOADER, deployment("api", "app: api"), "mesh/namespace=staging/a.yaml")
+        copies = (entry_of(kind, spec.replace("LABEL", label), f"namespace={each}/a.yaml") for each in namespaces)
+        config = MeshConfiguration.of(tuple(entry.document for entry in (*entries, *copies)))
+        config.proxies = (GATEWAY,)
+        return [each.message for each in running_findings(Coverage(config)) if " shop/" in each.resource]
+
+    assert messages("app: api", "shop", "staging") == []
+    for label, namespace in ("app: api", "staging"), ("istio: ingressgateway", "istio-system"):
+        (message,) = messages(label, "shop")
+        assert message.endswith(f"move it to a file for {namespace}")
