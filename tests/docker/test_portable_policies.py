@@ -54,6 +54,7 @@ def stand_ins():
     mounts = [f"{path}:{path}:ro" for path in ("/usr", "/lib", "/lib64") if Path(path).exists()]
     common = {"image": "busybox:local", "init": True, "volumes": [*mounts, "./shop.py:/shop.py:ro"]}
     services = {"worker": {**common, "command": "sleep 3600"}}
+    services["tests"] = {**services["worker"], "labels": {"sidecar.istio.io/inject": "true"}}
     for name, (kind, port) in SERVERS.items():
         variables = {"HOST": "0.0.0.0", "PORT": port}
         services[name] = {
@@ -77,12 +78,14 @@ def test_the_laptop_allows_only_the_recorded_calls(engine):
     lines = [f"{name}: python3 shop.py {kind}\n" for name, (kind, _) in SERVERS.items()]
     engine.run("cat >shop/Procfile", "".join(lines) + "worker: sleep 3600\n")
     script = LAPTOP + "".join(call_in_up(caller, names.split()) for caller, names in ALLOWED.items())
-    script += "until [ $(meshd propose record | wc -l) -ge 7 ]; do sleep 1; done\n"
+    script += call_in_up("tests", ["db"]) + "meshd publish api web.localhost/api >&2\n"
+    script += "until [ $(meshd propose record | wc -l) -ge 8 ]; do sleep 1; done\n"
     script += commands_of(GUIDE, "propose") + "".join(call_in_up(caller, TARGETS) for caller in ALLOWED)
+    script += call_in_up("tests", TARGETS)
     script += f"{STATUS} http://localhost:15080/ http://localhost:15080/other --output /dev/null; kill %1; wait"
     done = engine.attempt(script, timeout=300)
     log = done.stdout + done.stderr + (engine.directory / "up.log").read_text()
-    assert re.findall(r"reached: ?(.*)\.", done.stdout) == [*ALLOWED.values()] * 2, log
+    assert re.findall(r"reached: ?(.*)\.", done.stdout) == [*ALLOWED.values(), "db"] * 2, log
     assert done.stdout.endswith("200 403 "), log
     assert example(GUIDE, "kind: AuthorizationPolicy") in (engine.directory / "shop/mesh/policies.yaml").read_text()
 
@@ -91,6 +94,7 @@ def expect_the_same_calls(engine):
     for project in PROJECTS:
         for caller, names in ALLOWED.items():
             engine.until(call_in_compose(project, caller), rf"^reached: {names}\.")
+        engine.until(call_in_compose(project, "tests"), r"^reached:\.")
         site = f"http://{project}.localhost"
         engine.until(f"{STATUS} {site}/ {site}/other --output /dev/null", "^200 403 ")
 

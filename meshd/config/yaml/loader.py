@@ -60,7 +60,7 @@ from meshd.config.kinds.registry import (
 )
 from meshd.config.yaml import hints
 from meshd.config.yaml.document import Document, Key, Origin, Path
-from meshd.config.yaml.namespaces import directory_namespace, foreign_namespace_error, placement_problem
+from meshd.config.yaml.namespaces import directory_namespace, foreign_namespace_error, is_local, placement_problem
 from meshd.config.yaml.parser import DEFAULT_LIMITS, Limits, ParseResult, Tree, parse, too_many_error
 from meshd.config.yaml.positions import Node, Positions, pack_mark
 from meshd.config.yaml.protections import PROTECTION_KINDS, may_be_protection
@@ -314,6 +314,8 @@ class Loader:
     def _confined_object(self, value: Any, marks: Positions, origin: Origin, text: _Text) -> LoadResult:
         """An object of a namespace directory. It never gets the key of a resource outside that namespace."""
         metadata = value.get("metadata") if isinstance(value, dict) else None
+        if isinstance(metadata, dict) and is_local(metadata):
+            return LoadResult(origin, marks=marks)
         written = metadata.get("namespace") if isinstance(metadata, dict) else None
         is_misplaced = bool(written) and written != self.namespace
         if is_misplaced:

@@ -10,13 +10,18 @@ from __future__ import annotations
 
 import posixpath
 import re
-from typing import Final
+from collections.abc import Mapping
+from typing import Any, Final
 
 from meshd.config.kinds.problems import Problem, error
 from meshd.config.kinds.registry import APPS, CORE, EXTENSIONS, MESHD, NETWORKING, SECURITY, TELEMETRY
 from meshd.text import printable
 
 PREFIX: Final = "namespace="
+LOCAL_ANNOTATION: Final = "meshd.dev/local"
+"""With the value "true", namespace directories skip the resource."""
+_PUBLISHED_PREFIX: Final = "published-"
+"""The beginning of the names of all resources that ``meshd publish`` writes."""
 _DIRECTORY: Final = re.compile(rf"(?:^|/){PREFIX}([^/]*)/")
 _NAME: Final = re.compile(r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?")
 _PRIVILEGED: Final = ("istio-system", "meshd-system")
@@ -43,6 +48,14 @@ def directory_namespace(file: str) -> str | None:
 def namespace_below(directory: str) -> str | None:
     """The same for the files in a directory."""
     return directory_namespace(f"{directory}/file")
+
+
+def is_local(metadata: Mapping[str, Any]) -> bool:
+    """Whether a resource is only for the mesh whose own store has it, so that it does not move with a directory."""
+    annotations = metadata.get("annotations")
+    if isinstance(annotations, dict) and annotations.get(LOCAL_ANNOTATION) == "true":
+        return True
+    return metadata.get("namespace") in _PRIVILEGED and str(metadata.get("name")).startswith(_PUBLISHED_PREFIX)
 
 
 def placement_problem(file: str, group: str, kind: str) -> Problem | None:

@@ -16,7 +16,7 @@ from meshd.analysis.explain.config import Labels, MeshConfiguration
 from meshd.analysis.traffic.names import calls_text, short_service
 from meshd.analysis.traffic.narrowing import Narrowing
 from meshd.analysis.traffic.proposals.paths import SEGMENT, has_pattern, path_patterns, variable_segment_paths
-from meshd.analysis.traffic.proposals.portability import Portability
+from meshd.analysis.traffic.proposals.portability import TEST_ACCOUNT, Portability
 from meshd.analysis.traffic.proposals.services import hosts_sharing_workloads, target_ports
 from meshd.analysis.traffic.simulation import CallConfiguration, Callers
 from meshd.analysis.traffic.variants import PATH, PossibleRequest, plain_request
@@ -93,6 +93,8 @@ class ProposedPolicy:
     """Whether it allows everything: for gateways, which receive requests from outside the mesh."""
     any_name: tuple[str, ...] = ()
     """The patterns that replace many paths with different names."""
+    is_local: bool = False
+    """Whether it is for the tests of ``meshd up``, and must not apply on a server."""
 
 
 @attrs.frozen
@@ -155,8 +157,9 @@ def propose_policies(
     multi_port = _multi_port_workloads(config.mesh.services)
     portability = Portability.of(config)
     policies = [
-        _propose_policy(config, key[1], groups[key], portability, multi_port=key in multi_port)
+        policy
         for key in sorted(groups)
+        for policy in _workload_policies(config, key[1], groups[key], portability, multi_port=key in multi_port)
     ]
     # A policy without a selector in the root namespace would apply to the whole mesh.
     stay_open = {config.mesh.root_namespace, *(each.namespace for each in config.mesh.services if each.host in unknown)}
@@ -251,6 +254,23 @@ class _Rewrites:
         marked = kind.path.replace(PLACEHOLDER, _SEGMENT_MARKER)
         path = self._configs[key].arrived_path(kind, PossibleRequest({**plain_request(kind).values, PATH: marked}))
         return "/".join(PLACEHOLDER if _SEGMENT_MARKER in each else each for each in path.split("/"))
+
+
+def _workload_policies(
+    config: MeshConfiguration, selector: Labels, arrivals: list[_Arrival], portability: Portability, *, multi_port: bool
+) -> Iterator[ProposedPolicy]:
+    """The policy for the workloads of one selector, and a separate one for callers that exist only in a project."""
+    policies = {
+        is_local: _propose_policy(config, selector, group, portability, multi_port=multi_port)
+        for is_local, group in grouped(
+            (portability.is_local(each.calls.kind.caller), each) for each in arrivals
+        ).items()
+    }
+    local = policies.get(True)
+    # Without any policy, the workloads would be open on a server.
+    yield policies.get(False) or ProposedPolicy(policies[True].name, policies[True].namespace, selector)
+    if local is not None:
+        yield attrs.evolve(local, name=f"{local.name}-{TEST_ACCOUNT}", is_local=True)
 
 
 def _propose_policy(

@@ -13,6 +13,8 @@ from meshd.config.model.discovery.services import HTTP_PORT, Service
 from meshd.config.model.hosts import resolve
 from meshd.config.yaml.document import DEFAULTS_FILE
 
+TEST_ACCOUNT: Final = "tests"
+"""The service account of the command in ``meshd up -- COMMAND``."""
 _PRINCIPAL: Final = re.compile(r"([^/]+)/ns/([^/]+)/sa/([^/]+)")
 
 
@@ -45,9 +47,13 @@ class Portability:
         """The ports of a rule; () for all. In a project, each process has port 80 instead of its real one."""
         return () if self.is_project and targets == {HTTP_PORT} else tuple(sorted(targets))
 
+    def is_local(self, principal: str) -> bool:
+        """Whether a caller exists only in the project. On a server, its name may be that of any service."""
+        return self.is_project and principal.endswith(f"/ns/{DEFAULT_NAMESPACE}/sa/{TEST_ACCOUNT}")
+
     def account(self, principal: str, namespace: str) -> str:
         """The service account of a caller from the policy's own namespace; "" for any other caller."""
-        found = _PRINCIPAL.fullmatch(principal)
+        found = None if self.is_local(principal) else _PRINCIPAL.fullmatch(principal)
         return found[3] if found and (found[1], found[2]) == (self.trust_domain, namespace) else ""
 
     def _omits(self, namespace: str) -> bool:

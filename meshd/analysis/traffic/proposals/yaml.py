@@ -11,6 +11,7 @@ from meshd.analysis.traffic.proposals.portability import Portability
 from meshd.analysis.traffic.report import minute_text
 from meshd.config.validation.security import MAX_SERVICE_ACCOUNTS
 from meshd.config.yaml.flow import flow_yaml
+from meshd.config.yaml.namespaces import LOCAL_ANNOTATION
 
 MAX_RARE_CALLS: Final = 10
 """The maximum number of rare calls in the comment of one policy."""
@@ -27,7 +28,10 @@ def _policy_yaml(policy: ProposedPolicy, portability: Portability) -> Iterator[s
     yield from (f"# {line}" for line in _comment_lines(policy))
     yield "apiVersion: security.istio.io/v1"
     yield "kind: AuthorizationPolicy"
-    yield f"metadata: {flow_yaml(portability.metadata(policy.name, policy.namespace))}"
+    metadata: dict[str, Value] = {**portability.metadata(policy.name, policy.namespace)}
+    if policy.is_local:
+        metadata["annotations"] = {LOCAL_ANNOTATION: "true"}
+    yield f"metadata: {flow_yaml(metadata)}"
     if not policy.selector:
         yield "spec: {}"
         return
@@ -36,7 +40,8 @@ def _policy_yaml(policy: ProposedPolicy, portability: Portability) -> Iterator[s
     if policy.everything:
         yield "  rules: [{}]"
         return
-    yield "  rules:"
+    if policy.rules:
+        yield "  rules:"
     for rule in policy.rules:
         yield f"  - from: {flow_yaml(list(_sources(rule, policy.namespace, portability)))}"
         operations = _operations(rule)
@@ -51,6 +56,8 @@ def _comment_lines(policy: ProposedPolicy) -> Iterator[str]:
     if not policy.rules:
         yield "All calls that no other policy allows are refused."
         return
+    if policy.is_local:
+        yield "Only for `meshd up -- COMMAND`. A directory namespace=NAME on a server skips this policy."
     yield f"Based on {count_text(policy.calls, 'call')} since {minute_text(policy.since)}."
     if any("" in rule.callers for rule in policy.rules):
         yield 'notPrincipals "*" allows clients that prove no identity, because some of the calls come from them.'

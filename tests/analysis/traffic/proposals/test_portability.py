@@ -4,6 +4,7 @@ import attrs
 
 from meshd.analysis.explain.config import MeshConfiguration
 from meshd.analysis.traffic.proposals.registry import propose
+from meshd.app.up.plan import COMMAND_SERVICE
 from meshd.app.up.resources import default_resources
 from meshd.config.documents.source import read_entries
 from meshd.config.yaml.document import DEFAULTS_FILE
@@ -18,7 +19,7 @@ WORKLOADS = joined(*(deployment(name, f"app: {name}", f"serviceAccountName: {nam
 
 def mesh_of(texts):
     entries = (entry for file, text in texts.items() for entry in read_entries(Loader(), text, file))
-    return MeshConfiguration.of(tuple(entry.document for entry in entries))
+    return MeshConfiguration.of(tuple(entry.document for entry in entries if entry.key))
 
 
 def call(caller, service, namespace="default", port=80, domain="cluster.local"):
@@ -41,6 +42,22 @@ def test_policies_move_to_another_namespace():
         for caller in ("cluster.local/ns/staging/sa/api", "partner.example/ns/shop/sa/api")
     ]
     assert allowed(server, [*calls.values(), *strangers]) == {calls["web", "api"], calls["api", "db"]}
+
+
+def test_only_the_laptop_allows_its_tests():
+    calls = [call("web", "api"), call(COMMAND_SERVICE, "api"), call(COMMAND_SERVICE, "db")]
+    text = "---\n".join(propose("policies", laptop(), recorded(*calls), name).text for name in ("api", "db"))
+    local = mesh_of({DEFAULTS_FILE: default_resources(list(PORTS), 15080), "w.yaml": WORKLOADS, "a.yaml": text})
+    assert allowed(local, [*calls, call("web", "db")]) == set(calls)
+    services = joined(*(app_service(name, f"{{name: app, port: {port}}}") for name, port in PORTS.items()))
+    server = mesh_of({"namespace=shop/services.yaml": joined(services, WORKLOADS), "namespace=shop/a.yaml": text})
+    tests = [
+        attrs.evolve(call("", name, "shop", PORTS[name]), caller=f"cluster.local/ns/{namespace}/sa/{COMMAND_SERVICE}")
+        for name in ("api", "db")
+        for namespace in ("shop", "default")
+    ]
+    web = call("web", "api", "shop", PORTS["api"])
+    assert allowed(server, [web, *tests]) == {web}
 
 
 def test_settings_name_no_namespace():
