@@ -10,7 +10,7 @@ import typer
 
 from meshd.app.settings import ListenAddress
 from meshd.app.up.plan import GATEWAY_ADDRESS, UpSettings
-from meshd.cli.options import parsers
+from meshd.cli.options import parsers, shared
 from meshd.cli.output import use_colour
 
 
@@ -59,6 +59,7 @@ def up(
             show_default=f"{GATEWAY_ADDRESS.address}, or the next free port",
         ),
     ] = None,
+    limit: shared.LimitOption = None,
     verbose: Annotated[
         bool, typer.Option("--verbose", "-v", help="Show the whole log of the control plane and the proxies.")
     ] = False,
@@ -79,6 +80,7 @@ def up(
         excluded=_split_commas(except_),
         port=port or GATEWAY_ADDRESS,
         command=tuple(command or ()),
+        limits=tuple(limit or ()),
         verbose=verbose,
         colour=use_colour(sys.stderr if command else sys.stdout),
     )

@@ -87,7 +87,7 @@ def closed_connection_reason(clusters: Iterable[Cluster], info: ConnectionInfo, 
     if info.chain.startswith(OUTBOUND_BLACK_HOLE):
         return (
             "the outbound port of this proxy is an HTTP proxy, and the client did not send HTTP: for other protocols,"
-            " start the sidecar with --bind SERVICE:PORT=ADDRESS, and connect to this address"
+            " connect to a local port of the service ($MESH_NAME_URL in `meshd up`, or else --bind SERVICE:PORT=ADDRESS)"
         )
     if not info.server_name:
         return _not_registered_reason(str(info.local), "")
@@ -98,10 +98,10 @@ def closed_connection_reason(clusters: Iterable[Cluster], info: ConnectionInfo, 
 
 def _bind_reason(clusters: tuple[Cluster, ...], host: str, port: int, namespace: str) -> str:
     if reason := unreachable_port_reason(clusters, host, port, namespace, external=True):
-        return f"{reason}: correct --bind {host}:{port}"
+        return f"{reason}: this local port leads to {host}:{port}, so correct that or the Service"
     return (
-        f"--bind {host}:{port} names a service that does not exist{similar_services_hint(clusters, host)}: correct --bind, or"
-        " add the service"
+        f"this local port for {host}:{port} names a service that does not exist{similar_services_hint(clusters, host)}:"
+        " correct the name, or add the service"
     )
 
 

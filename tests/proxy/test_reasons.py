@@ -26,7 +26,7 @@ def bound(host: str, port: int) -> ConnectionInfo:
 @pytest.mark.parametrize(
     ("info", "parts"),
     [
-        (bound("redis", 6379), ("has no port 6379; its ports are 6380", "correct --bind redis:6379")),
+        (bound("redis", 6379), ("has no port 6379; its ports are 6380", "this local port leads to redis:6379")),
         (bound("redis.default", 6379), ("its ports are 6380",)),
         (bound("rediz", 6380), ("names a service that does not exist", "similar mesh services: redis.default")),
         (INFO, ("10.9.9.9:5432 is not a service of the mesh", "REGISTRY_ONLY", "add a ServiceEntry")),

@@ -14,7 +14,7 @@ from meshd.units import MIB
 MAX_LINES: Final = 5000
 MAX_SIZE: Final = 1 * MIB
 """Each process has its own limits, so that a busy one does not remove the lines of the others."""
-_PROMPT: Final = re.compile(r"([?:>)\] ]|^\?.*)$")
+_PROMPT: Final = re.compile(r"([?:>)\]$#\u203a\u00bb] *|^\?.*)$")
 """The end of ``Name?``, ``Password:``, ``irb>``, ``(Pdb)`` and ``[y/N]``. Node.js tools begin a question with ``?``."""
 _QUESTION: Final = re.compile(r"(\?|[(\[]y(es)?/no?[)\]]:?)$", re.IGNORECASE)
 
@@ -46,10 +46,11 @@ class History:
         while len(lines) > MAX_LINES or self._sizes[subject] > MAX_SIZE:
             self._sizes[subject] -= len(lines.popleft().text)
 
-    def select(self, subjects: Collection[str], tail: int | None = None) -> list[Line]:
-        """The lines of these subjects, or else of all, in the order of their arrival."""
+    def select(self, subjects: Collection[str], tail: int | None = None, *, only_own: bool = False) -> list[Line]:
+        """The lines of these subjects, or else of all, in the order of their arrival. ``only_own`` omits meshd's."""
         chosen = [lines for subject, lines in self._lines.items() if not subjects or subject in subjects]
-        return list(deque(heapq.merge(*chosen), tail))
+        merged = (line for line in heapq.merge(*chosen) if not only_own or line.author == line.subject)
+        return list(deque(merged, tail))
 
 
 def unfinished_line(output: str, *, colour: bool) -> str:

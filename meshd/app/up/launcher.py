@@ -7,7 +7,7 @@ import os
 import shutil
 import sys
 import tempfile
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import NoReturn
@@ -31,6 +31,7 @@ from meshd.app.up.plan import Command, Layout, UpSettings
 from meshd.app.up.processes import Starter
 from meshd.app.up.procfile import Entry
 from meshd.app.up.project import (
+    PROCFILES,
     RUNTIME_PREFIX,
     RUNTIME_VARIABLE,
     Project,
@@ -62,13 +63,13 @@ def run(settings: UpSettings) -> int:
         ConfigError: a file is invalid.
         StartError: it cannot start, or a part of the mesh has failed.
     """
+    lock = open_locked(Path.cwd())
+    if lock is None or (settings.command and _is_inside_running_project(settings)):
+        _join_running_mesh(settings)
     entries = files.read_procfile(settings.procfile or files.find_procfile())
     started = plan.select_entries(entries, settings.excluded)
     files.check_store()
-    _check_command(settings.command, entries)
-    lock = open_locked(Path.cwd())
-    if lock is None:
-        _join_running_mesh(settings)
+    _check_command(settings.command, [entry.name for entry in entries])
     env_files = tuple(map(str, settings.env_files))
     project = Project({}, 0, os.getpid(), str(Path.cwd()), env_files, files.read_pipes(env_files, _report))
     environ = {**os.environ, **files.read_variables(project, os.environ).values}
@@ -82,7 +83,8 @@ def run(settings: UpSettings) -> int:
         gateway = reservations.take_address(settings.port)
         console = reservations.take_address(plan.CONSOLE_ADDRESS)
         ports = {service: reservations.take_port(port) for service, port in wanted.items()}
-        project = attrs.evolve(project, ports=ports, gateway_port=gateway.port)
+        limits = {limit.name: limit.value for limit in settings.limits}
+        project = attrs.evolve(project, ports=ports, gateway_port=gateway.port, limits=limits)
         contested = _find_contested(started, project)
         notes = (*_file_notes(project, settings.command), *variable_notes(environ, wanted, ports))
         runtime = stack.enter_context(_runtime_directory())
@@ -142,10 +144,10 @@ def _discard(spares: Sequence[Spare]) -> None:
         spare.discard()
 
 
-def _check_command(command: Command, entries: Sequence[Entry]) -> None:
+def _check_command(command: Command, names: Collection[str]) -> None:
     if not command:
         return
-    if any(command[0] == entry.name for entry in entries) and shutil.which(command[0]) is None:
+    if command[0] in names and shutil.which(command[0]) is None:
         raise StartError(
             f"{command[0]} is a process of the Procfile, but the arguments are a command to run against the mesh:"
             " to start only some processes, name the others with --except",
@@ -154,21 +156,31 @@ def _check_command(command: Command, entries: Sequence[Entry]) -> None:
     check_program(command[0])
 
 
+def _is_inside_running_project(settings: UpSettings) -> bool:
+    """A directory with a Procfile is a project of its own, also inside another one."""
+    if settings.procfile or any(Path(name).exists() for name in PROCFILES):
+        return False
+    place = find_project(os.environ)
+    return place is not None and not place.is_overridden and discovery.find(place.runtime) is not None
+
+
 def _join_running_mesh(settings: UpSettings) -> NoReturn:
     """Run the command against the mesh of another terminal, in place of this process."""
     place = find_project(os.environ)
     control = discovery.find(place.runtime) if place and not place.is_overridden else None
-    problem = f"`meshd up` already runs in {Path.cwd()}"
     if place is None or control is None:
-        raise StartError(f"{problem}, and is starting or stopping: try again in a moment")
-    hint = f"stop it with Ctrl-C or `kill {read_project(place.runtime).launcher_pid}`"
+        raise StartError(f"`meshd up` already runs in {Path.cwd()}, and is starting or stopping: try again in a moment")
+    project = read_project(place.runtime)
+    problem = f"`meshd up` already runs in {project.directory}"
+    hint = f"stop it with Ctrl-C or `kill {project.launcher_pid}`"
     if not settings.command:
         raise StartError(f"{problem}: {hint}, or use a second checkout")
     if settings.changes_mesh:
         raise StartError(f"{problem}, and flags cannot change its mesh: {hint}, or give only the command")
+    _check_command(settings.command, project.ports)
     run_launcher(partial(_check_configuration, Address.parse(control.console)))
     _report(f"{problem}, so the command uses that mesh")
-    for note in application_variables(read_project(place.runtime), plan.COMMAND_SERVICE, {}).notes:
+    for note in application_variables(project, plan.COMMAND_SERVICE, {}).notes:
         _report(note)
     arguments = plan.client_command(settings.command)
     wait_for_readers()

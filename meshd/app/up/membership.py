@@ -14,6 +14,7 @@ import trio
 
 from meshd.app.launcher.ports import HOST, PortReservations, bind_problem_at
 from meshd.app.launcher.session import READY_TIMEOUT, wait_control_plane
+from meshd.app.limits import Setting
 from meshd.app.proxy.command import no_proxy_variables
 from meshd.app.settings import (
     AUTO_PORT,
@@ -47,9 +48,12 @@ def with_project_defaults(settings: S, runtime: Path) -> S:
     Raises:
         StartError: the control plane does not start.
     """
+    control = project_access(runtime)
+    limits = (Setting(name, value) for name, value in read_project(runtime).limits.items())
     return attrs.evolve(
         settings,
-        control=project_access(runtime),
+        control=control,
+        limits=(*limits, *settings.limits),
         state=settings.state or runtime / "state" / str(os.getpid()),
         admin=_replace_default(settings.admin, _FREE_PORT),
         health=_replace_default(settings.health, _OFF),

@@ -23,6 +23,8 @@ class Request(NamedTuple):
     follow: bool = False
     tail: int | None = None
     colour: bool = False
+    is_plain: bool = False
+    """For ``logs``: only the processes' own lines, without their names."""
 
 
 class Input(NamedTuple):
@@ -31,6 +33,8 @@ class Input(NamedTuple):
     keys: str = ""
     rows: int = 0
     columns: int = 0
+    is_piped: bool = False
+    """Whether the keys count as delivered only when the process has read them."""
 
 
 class Reply(NamedTuple):
@@ -42,6 +46,8 @@ class Reply(NamedTuple):
     code: int | None = None
     has_terminal: bool = False
     """In the first reply to ``attach``: whether the process has a terminal that shows and edits what the user types."""
+    is_delivered: bool = False
+    """It confirms the keys of one ``Input``."""
 
 
 def encode(message: Request | Input | Reply) -> bytes:

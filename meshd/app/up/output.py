@@ -7,6 +7,7 @@ import math
 import os
 import shutil
 import termios
+from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from typing import Final, NamedTuple, TextIO
 
@@ -26,6 +27,8 @@ MAX_LINE_SIZE: Final = 64 * KIB
 """A longer line is split."""
 PARTIAL_LINE_DELAY: Final = 0.5 * SECONDS
 """How long a text without a line end, such as a prompt, waits for its rest."""
+MAX_BLANK_LINES: Final = 5
+"""In a row. Tools such as Vite write a whole screen of them to clear it."""
 MIN_COLUMNS: Final = 40
 MAX_BACKLOG: Final = 4 * MIB
 """The characters that wait for one ``meshd logs`` or ``meshd attach``."""
@@ -65,10 +68,18 @@ class Backlog:
         return taken
 
 
+class Style(NamedTuple):
+    """How lines are written."""
+
+    colour: bool = False
+    is_plain: bool = False
+    """Only the processes' own lines, without their names."""
+
+
 class _Follower(NamedTuple):
     backlog: Backlog
     subjects: Collection[str]
-    colour: bool
+    style: Style
 
 
 class Output:
@@ -76,7 +87,8 @@ class Output:
 
     def __init__(self, stream: TextIO, names: Sequence[str], *, colour: bool) -> None:
         self._stream = stream
-        self._colour = colour
+        self._style = Style(colour)
+        self._blank_lines: Counter[str] = Counter()
         self._codes = {name: COLOURS[index % len(COLOURS)] for index, name in enumerate(names)}
         self._width = max(map(len, (OWN_NAME, *names)))
         self._dropped_lines = 0
@@ -91,34 +103,37 @@ class Output:
     def report(self, text: str, subject: str = "") -> None:
         """Write meshd's own lines. ``subject`` is the process that they are about, if there is one."""
         for line in text.strip("\n").split("\n"):
-            self._add(subject, OWN_NAME, line)
+            if cleaned := clean_line(line, colour=True):
+                self._add(subject, OWN_NAME, cleaned)
 
     def write(self, name: str, line: str) -> None:
-        """Write a line of a process, unless it is blank. Some tools write many of those to clear the screen."""
-        self._add(name, name, line)
+        """Write a line of a process, unless it has only control sequences."""
+        if text := clean_line(line, colour=True):
+            self._blank_lines[name] = 0
+            self._add(name, name, text)
+        elif not line.strip() and self._blank_lines[name] < MAX_BLANK_LINES:
+            self._blank_lines[name] += 1
+            self._add(name, name, "")
 
     @contextlib.contextmanager
-    def follow(self, subjects: Collection[str], *, colour: bool) -> Iterator[Backlog]:
+    def follow(self, subjects: Collection[str], style: Style) -> Iterator[Backlog]:
         """Within the block, the backlog gets the new lines of these subjects, or else of all."""
-        follower = _Follower(Backlog(), subjects, colour)
+        follower = _Follower(Backlog(), subjects, style)
         self._followers.append(follower)
         try:
             yield follower.backlog
         finally:
             self._followers.remove(follower)
 
-    def format_lines(self, lines: Iterable[Line], *, colour: bool) -> str:
+    def format_lines(self, lines: Iterable[Line], style: Style) -> str:
         """The text of lines from the history."""
-        return "".join(self._format(line.author, line.text, colour=colour) for line in lines)
+        return "".join(self._format(line.author, line.text, style) for line in lines)
 
-    def _add(self, subject: str, author: str, raw_line: str) -> None:
-        text = clean_line(raw_line, colour=True)
-        if not text:
-            return
+    def _add(self, subject: str, author: str, text: str) -> None:
         self.history.add(subject, author, text)
-        for backlog, subjects, colour in self._followers:
-            if not subjects or subject in subjects:
-                backlog.add(self._format(author, text, colour=colour))
+        for backlog, subjects, style in self._followers:
+            if (not subjects or subject in subjects) and (author == subject or not style.is_plain):
+                backlog.add(self._format(author, text, style))
         if streams.is_full(self._stream):
             # To wait would stop the event loop, and then the processes.
             self._dropped_lines += 1
@@ -129,16 +144,18 @@ class Output:
         self._print(author, text)
 
     def _print(self, author: str, text: str) -> None:
-        self._stream.write(self._format(author, text, colour=self._colour))
+        self._stream.write(self._format(author, text, self._style))
         self._stream.flush()
 
-    def _format(self, author: str, text: str, *, colour: bool) -> str:
+    def _format(self, author: str, text: str, style: Style) -> str:
         prefix = f"{author:<{self._width}} |"
-        if colour:
+        if style.colour:
             prefix = f"\x1b[{self._codes.get(author, BOLD)}m{prefix}{RESET}"
         elif RESET in text:
             text = clean_line(text, colour=False)
-        return f"{prefix} {text}\n"
+        if style.is_plain:
+            return f"{text}\n"
+        return f"{prefix} {text}\n" if text else f"{prefix}\n"
 
 
 class Terminal(NamedTuple):
@@ -174,6 +191,8 @@ class LineReader:
         self._on_line = on_line
         self._on_data = on_data
         self._partial = b""
+        self._is_line_shown = False
+        """Whether the beginning of the present line is passed on. Its end alone is then no blank line."""
         self.shows_prompts = True
         """Whether a text without a line end is passed on after a pause."""
 
@@ -211,7 +230,9 @@ class LineReader:
             self._on_data(data)
         *lines, self._partial = (self._partial + data).split(b"\n")
         for line in lines:
-            self._on_line(line.decode(errors="replace"))
+            if line.strip() or not self._is_line_shown:
+                self._on_line(line.decode(errors="replace"))
+            self._is_line_shown = False
         if len(self._partial) >= MAX_LINE_SIZE:
             self._end_line()
         return data
@@ -219,4 +240,5 @@ class LineReader:
     def _end_line(self) -> None:
         line, self._partial = self._partial, b""
         if line:
+            self._is_line_shown = True
             self._on_line(line.decode(errors="replace"))

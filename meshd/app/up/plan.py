@@ -9,6 +9,7 @@ from typing import Final
 import attrs
 
 from meshd.app.launcher.spares import PYTHON
+from meshd.app.limits import Setting
 from meshd.app.settings import ListenAddress
 from meshd.app.up.procfile import Entry
 from meshd.errors import WRONG_USAGE, StartError
@@ -69,13 +70,14 @@ class UpSettings:
     excluded: tuple[str, ...] = ()
     port: ListenAddress = GATEWAY_ADDRESS
     command: Command = ()
+    limits: tuple[Setting, ...] = ()
     verbose: bool = False
     colour: bool = False
 
     @property
     def changes_mesh(self) -> bool:
         """Whether a flag is given that only a new mesh can follow."""
-        return bool(self.procfile or self.env_files or self.excluded or self.port.explicit)
+        return bool(self.procfile or self.env_files or self.excluded or self.limits or self.port.explicit)
 
 
 @attrs.frozen
@@ -144,11 +146,16 @@ def gateway_command(layout: Layout) -> Command:
     return (*PYTHON, _LOADER, "meshd.app.up.gateway", str(layout.runtime), str(layout.gateway))
 
 
+def application_command(entry: Entry) -> Command:
+    """The command line of a Procfile's entry."""
+    return (*_SHELL, entry.command)
+
+
 def entry_command(entry: Entry) -> Command:
     """The command line of a Procfile's entry with its sidecar."""
     flags = ("--service", entry.service, "--upstream", "auto")
     logging = ("--log-format", "json", "--log-level", "info", "--access-log", "off")
-    return (*PYTHON, "meshd", "run", *flags, *logging, "--", *_SHELL, entry.command)
+    return (*PYTHON, "meshd", "run", *flags, *logging, "--", *application_command(entry))
 
 
 def client_command(command: Command) -> Command:

@@ -50,6 +50,8 @@ class Project:
     """Those of ``--env-file``."""
     piped: Mapping[str, str] = attrs.field(factory=dict, repr=False)
     """The texts of the ``.env`` files that can be read only once. Each start of an application reads the others."""
+    limits: Mapping[str, float] = attrs.field(factory=dict)
+    """Those of ``--limit``, for all proxies."""
 
 
 def write_project(runtime: Path, project: Project) -> None:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+import math
 import signal
 from collections.abc import AsyncIterator
 from typing import Final
@@ -18,7 +19,7 @@ from meshd.app.process.tree import ProcessTree
 from meshd.app.up.history import unfinished_line
 from meshd.app.up.lines import clean_line
 from meshd.app.up.messages import BYTES_ENCODING, SOCKET, Input, Reply, Request, encode
-from meshd.app.up.output import Backlog
+from meshd.app.up.output import Backlog, Style
 from meshd.app.up.processes import Member
 from meshd.app.up.supervisor import Supervisor
 from meshd.children import describe_exit
@@ -42,14 +43,16 @@ class Client:
     stream: trio.SocketStream
     _is_sending: bool = attrs.field(default=False, init=False)
     """It stays set if a message is cut off."""
+    _send_lock: trio.Lock = attrs.field(factory=trio.Lock, init=False)
 
     async def send(self, reply: Reply) -> None:
         """Send a message. Raises trio.BrokenResourceError."""
-        if self._is_sending:
-            raise trio.BrokenResourceError
-        self._is_sending = True
-        await self.stream.send_all(encode(reply))
-        self._is_sending = False
+        async with self._send_lock:
+            if self._is_sending:
+                raise trio.BrokenResourceError
+            self._is_sending = True
+            await self.stream.send_all(encode(reply))
+            self._is_sending = False
 
     async def receive_lines(self) -> AsyncIterator[bytes]:
         """The messages, until the command ends."""
@@ -130,11 +133,12 @@ class Server:
     async def _send_logs(self, client: Client, request: Request, lines: AsyncIterator[bytes]) -> None:
         output = self.supervisor.starter.output
         subjects = {self.supervisor.find_entry(name).name for name in request.names}
-        earlier = output.format_lines(output.history.select(subjects, request.tail), colour=request.colour)
+        style = Style(request.colour, request.is_plain)
+        earlier = output.format_lines(output.history.select(subjects, request.tail, only_own=style.is_plain), style)
         if not request.follow:
             await client.send(Reply(earlier, code=0))
             return
-        with output.follow(subjects, colour=request.colour) as backlog:
+        with output.follow(subjects, style) as backlog:
             await client.send(Reply(earlier))
             async with trio.open_nursery() as logs_nursery:
                 logs_nursery.start_soon(client.send_backlog, backlog)
@@ -151,8 +155,11 @@ class Server:
             note = f"attached to {name}; Ctrl-C detaches, and leaves it running"
             await client.send(Reply(note=note, has_terminal=terminal.has_terminal))
             await client.send(Reply(context.encode().decode(BYTES_ENCODING)))
+            # The end of the connection must also be seen while keys wait for the process.
+            sender, receiver = trio.open_memory_channel[Input](math.inf)
             async with trio.open_nursery() as attach_nursery:
-                attach_nursery.start_soon(_forward_input, lines, member, attach_nursery.cancel_scope)
+                attach_nursery.start_soon(_receive_input, lines, member, sender, attach_nursery.cancel_scope)
+                attach_nursery.start_soon(_deliver_keys, receiver, member, client)
                 attach_nursery.start_soon(_close_at_exit, member, backlog)
                 await client.send_backlog(backlog)
                 await client.send(Reply(note=f"{name} has exited ({describe_exit(process.child.poll())})", code=0))
@@ -168,10 +175,27 @@ def _recent_screen(output: str, *, colour: bool) -> str:
 
 async def _close_at_exit(member: Member, backlog: Backlog) -> None:
     await member.process.wait_exit()
+    # The last keys that it has read are confirmed meanwhile.
+    await trio.sleep(DELIVERY_TIME)
     backlog.close()
 
 
-async def _forward_input(lines: AsyncIterator[bytes], member: Member, attach_scope: trio.CancelScope) -> None:
+async def _deliver_keys(messages: trio.MemoryReceiveChannel[Input], member: Member, client: Client) -> None:
+    async for message in messages:
+        # The keys are for the new process.
+        async with member.restart_lock:
+            pass
+        try:
+            await member.terminal.send_keys(message.keys.encode(BYTES_ENCODING), waits_for_reader=message.is_piped)
+        except StartError as error:
+            await client.send(Reply(note=str(error), code=error.exit_code))
+            return
+        await client.send(Reply(is_delivered=True))
+
+
+async def _receive_input(
+    lines: AsyncIterator[bytes], member: Member, keys: trio.MemorySendChannel[Input], attach_scope: trio.CancelScope
+) -> None:
     has_size = False
     async for line in lines:
         message = Input(**json.loads(line))
@@ -181,5 +205,6 @@ async def _forward_input(lines: AsyncIterator[bytes], member: Member, attach_sco
             if has_size and member.process.child.poll() is None:
                 ProcessTree([member.process.child.pid]).send_signal(signal.SIGWINCH)
             has_size = True
-        await member.terminal.send_keys(message.keys.encode(BYTES_ENCODING))
+        if message.keys:
+            keys.send_nowait(message)
     attach_scope.cancel()

@@ -27,6 +27,7 @@ from meshd.app.up.client import MeshClient
 from meshd.app.up.history import ends_with_question
 from meshd.app.up.lines import address_line, welcome_lines
 from meshd.app.up.membership import application_variables
+from meshd.app.up.output import Style
 from meshd.app.up.plan import Command, Layout
 from meshd.app.up.processes import Member, Process, Starter
 from meshd.app.up.procfile import Entry
@@ -216,8 +217,7 @@ class Supervisor:
 
     async def _replace_application(self, member: Member, entry: Entry) -> bool:
         """Returns False if the sidecar has ended."""
-        command = plan.entry_command(entry)
-        application = command[command.index("--") + 1 :]
+        application = plan.application_command(entry)
         while member.is_running:
             with contextlib.suppress(ConnectionLost):
                 async with stopped_application(self.layout.runtime, member.process.child.pid, application):
@@ -253,7 +253,7 @@ class Supervisor:
                 return RestartResult(text)
             output = self.starter.output
             lines = [line for line in output.history.select({name}, FAILURE_LINES) if line.number >= member.first_line]
-            return RestartResult(f"{text}\n{output.format_lines(lines, colour=False)}".rstrip(), 1)
+            return RestartResult(f"{text}\n{output.format_lines(lines, Style())}".rstrip(), 1)
         if member.has_listened and not member.listens.is_set():
             missing = f"{name} has started, but does not listen after {timeout:g} s"
             return RestartResult(f"the result is unknown: {missing}; run `meshd logs {name}`", UNKNOWN)

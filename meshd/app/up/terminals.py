@@ -8,7 +8,10 @@ closed only for a process that asks anyway.
 from __future__ import annotations
 
 import contextlib
+import fcntl
 import os
+import select
+import sys
 import termios
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
@@ -16,17 +19,19 @@ from typing import Final, NoReturn
 
 import trio
 
-from meshd.app.launcher.session import POLL_INTERVAL
 from meshd.app.up.history import ends_with_question
 from meshd.app.up.messages import BYTES_ENCODING
 from meshd.app.up.output import Backlog, LineReader, Terminal
+from meshd.errors import StartError
 from meshd.units import KIB, SECONDS
 
 STDIN: Final = 0
 ANSWER_TIME: Final = 5 * SECONDS
 """How long a question waits for ``meshd attach``, if ``meshd up`` has no terminal."""
-INPUT_TIMEOUT: Final = 1 * SECONDS
-"""After this time, keys that a process does not read are dropped."""
+READ_INTERVAL: Final = 0.005 * SECONDS
+"""Between two checks whether a process has read its input. It limits the speed of piped input."""
+MAX_TYPED_LINE: Final = 4095 if sys.platform == "linux" else 1023
+"""A terminal that edits lines drops the rest of a longer one (termios(3), and ``MAX_CANON`` of macOS)."""
 FOREGROUND_INTERVAL: Final = 1 * SECONDS
 RECENT_SIZE: Final = 8 * KIB
 PAGERS: Final = ("PAGER", "GIT_PAGER", "PSQL_PAGER", "MANPAGER", "SYSTEMD_PAGER", "AWS_PAGER", "GH_PAGER")
@@ -73,6 +78,13 @@ class LineTerminal:
         self._terminal = terminal
         self._pipe = pipe
         self._settings = termios.tcgetattr(terminal.slave)
+        # Ctrl-S would stop the process at its next output. Ctrl-Z would only discard its input.
+        self._settings[0] &= ~termios.IXON
+        self._settings[3] &= ~termios.ISIG
+        termios.tcsetattr(terminal.slave, termios.TCSANOW, self._settings)
+        self._discards = 0
+        """How often a restart has discarded input."""
+        self._open_line = b""
         self._own_size = termios.tcgetwinsize(terminal.slave)
         self._viewers: list[Backlog] = []
         self._recent = b""
@@ -93,6 +105,8 @@ class LineTerminal:
         self.reader.flush()
         self._recent = b""
         self._is_released = False
+        self._discards += self._has_unread_input()
+        self._open_line = b""
         termios.tcsetattr(self._terminal.slave, termios.TCSANOW, self._settings)
         termios.tcflush(self._terminal.slave, termios.TCIFLUSH)
         if self._pipe is not None:
@@ -132,13 +146,22 @@ class LineTerminal:
         """Set the size of the window."""
         termios.tcsetwinsize(self._terminal.slave, (rows, columns))
 
-    async def send_keys(self, keys: bytes) -> None:
-        """Type into the process."""
-        while keys and self._is_released:
-            with trio.move_on_after(INPUT_TIMEOUT) as timeout:
-                keys = keys[await self._write_some(keys) :]
-            if timeout.cancelled_caught:
-                return
+    async def send_keys(self, keys: bytes, *, waits_for_reader: bool) -> None:
+        """Type into the process, once it has begun.
+
+        Raises:
+            StartError: not all keys reach it.
+        """
+        discards = self._discards
+        while keys or (waits_for_reader and self._has_unread_input()):
+            # Several commands may be attached, and only one task could wait for the descriptor.
+            with contextlib.suppress(BlockingIOError):
+                if keys and self._is_released:
+                    keys = keys[self._write_some(keys) :]
+                    continue
+            await trio.sleep(READ_INTERVAL)
+            if self._discards != discards:
+                raise StartError("the process was restarted before it read all input", exit_code=1)
 
     async def end_unanswered_input(self, on_end: Callable[[], None]) -> None:
         """Without a terminal, end the input after each question that nobody answers."""
@@ -155,12 +178,20 @@ class LineTerminal:
                     self._pipe.end()
             await self._activity.wait()
 
-    async def _write_some(self, keys: bytes) -> int:
-        while True:
-            with contextlib.suppress(BlockingIOError):
-                return os.write(self._writer(), keys)
-            # Several commands may be attached, and only one task could wait for the descriptor.
-            await trio.sleep(POLL_INTERVAL)
+    def _write_some(self, keys: bytes) -> int:
+        edits_lines = self.has_terminal and termios.tcgetattr(self.stdin)[3] & termios.ICANON
+        if edits_lines and max(map(len, (self._open_line + keys).splitlines())) > MAX_TYPED_LINE:
+            problem = f"the input was dropped, because the process's terminal takes lines of {MAX_TYPED_LINE} bytes"
+            raise StartError(f"{problem} at most: shorten the line, or let the process read a file", exit_code=1)
+        size = os.write(self._writer(), keys)
+        written = (self._open_line + keys[:size]).replace(b"\r", b"\n")
+        self._open_line = written.rpartition(b"\n")[2] if edits_lines else b""
+        return size
+
+    def _has_unread_input(self) -> bool:
+        # A terminal counts new input only after `select`. A pipe is also readable at its end.
+        is_readable = bool(select.select([self.stdin], [], [], 0)[0])
+        return is_readable and any(fcntl.ioctl(self.stdin, termios.FIONREAD, bytes(4)))
 
     def _writer(self) -> int:
         return self._terminal.master if self._pipe is None else self._pipe.open()

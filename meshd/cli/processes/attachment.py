@@ -24,9 +24,11 @@ from meshd.units import KIB, SECONDS
 STDIN: Final = 0
 DETACH_KEY: Final = b"\x03"
 """Ctrl-C."""
-KEYS_SIZE: Final = 4 * KIB
+KEYS_SIZE: Final = 64 * KIB
 QUIET_TIME: Final = 0.5 * SECONDS
 """At the end of a pipe with the input, the command shows the response until it pauses for this time."""
+DETACH_REPLIES: Final = 20
+"""After Ctrl-C, the confirmation of the last keys must be among this many parts of the output."""
 END_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)
 RESET_MODES: Final = b"\x1b[0m\x1b[?25h\x1b[?1l\x1b>\x1b[?1000l\x1b[?1002l\x1b[?1003l\x1b[?1006l\x1b[?2004l"
 """Default colours, a visible cursor, normal arrow keys and keypad, no mouse, and no bracketed paste (xterm's ctlseqs)."""
@@ -43,16 +45,31 @@ class Attachment:
     _is_attached: bool = attrs.field(default=False, init=False)
     _has_input: bool = attrs.field(factory=lambda: sys.stdin is not None, init=False)
     _has_other_screen: bool = attrs.field(default=False, init=False)
+    _is_piped: bool = attrs.field(factory=lambda: not os.isatty(STDIN), init=False)
+    _undelivered: int = attrs.field(default=0, init=False)
+    """The messages with keys that are not confirmed yet."""
 
     def run(self) -> Reply:
         """Forward keys and output. The result has the exit code, and the last message for the user."""
+        end = self._forward()
+        if end.code or not (self._undelivered or self._has_unsent_input()):
+            return end
+        return Reply(note="; ".join(filter(None, (end.note, "the process has not read all input"))), code=1)
+
+    def _has_unsent_input(self) -> bool:
+        return self._is_piped and self._has_input and bool(select.select([STDIN], [], [], 0)[0] and _read_keys())
+
+    def _forward(self) -> Reply:
         with _receive_signals() as signals, self._restore:
             while True:
                 sources: list[socket.socket | int] = [self.connection.sock, signals]
-                if self._is_attached and self._has_input:
+                # A pipe waits for the process. A keyboard cannot, because Ctrl-C may follow.
+                if self._is_attached and self._has_input and not (self._is_piped and self._undelivered):
                     sources.append(STDIN)
                 readable = select.select(sources, [], [], QUIET_TIME)[0]
-                if self._is_attached and (streams.is_closed() or not (readable or self._has_input)):
+                if self._is_attached and (
+                    streams.is_closed() or not (readable or self._has_input or self._undelivered)
+                ):
                     return Reply(code=0)
                 if signals in readable and (end := self._handle_signal(signals.recv(1)[0])):
                     return end
@@ -78,6 +95,7 @@ class Attachment:
         for reply in replies:
             if reply.code is not None:
                 return reply
+            self._undelivered -= reply.is_delivered
             self._show(reply.output.encode(BYTES_ENCODING))
             if not self._is_attached:
                 self._begin(reply)
@@ -110,15 +128,29 @@ class Attachment:
             self.connection.send(Input(rows=rows, columns=columns))
 
     def _send_keys(self) -> Reply | None:
-        try:
-            data = os.read(STDIN, KEYS_SIZE)
-        except OSError:
-            # The terminal is closed.
-            data = b""
+        data = _read_keys()
         self._has_input = bool(data)
-        keys, detach, _ = data.partition(DETACH_KEY)
-        self.connection.send(Input(keys.decode(BYTES_ENCODING)))
-        return Reply(note="detached", code=0) if detach else None
+        keys, detach, _ = (data, b"", b"") if self._is_piped else data.partition(DETACH_KEY)
+        if keys:
+            self._undelivered += 1
+            self.connection.send(Input(keys.decode(BYTES_ENCODING), is_piped=self._is_piped))
+        return self._detach() if detach else None
+
+    def _detach(self) -> Reply:
+        for _ in range(DETACH_REPLIES):
+            if not (self._undelivered and select.select([self.connection.sock], [], [], QUIET_TIME)[0]):
+                break
+            if end := self._show_replies():
+                return end
+        return Reply(note="detached", code=0)
+
+
+def _read_keys() -> bytes:
+    try:
+        return os.read(STDIN, KEYS_SIZE)
+    except OSError:
+        # The terminal is closed.
+        return b""
 
 
 @contextlib.contextmanager

@@ -57,7 +57,8 @@ def logs(
 
     Example: meshd logs api -f
     """
-    request = Request("logs", names or [], follow, tail and min(tail, sys.maxsize), use_colour(sys.stdout))
+    is_plain = len(names or ()) == 1 and not sys.stdout.isatty()
+    request = Request("logs", names or [], follow, tail and min(tail, sys.maxsize), use_colour(sys.stdout), is_plain)
     with send_request(request) as connection:
         code = _show_replies(connection, needs_reader=True)
     if code is None and not follow:

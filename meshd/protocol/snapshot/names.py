@@ -166,7 +166,8 @@ def cluster_text(name: str) -> str:
     if parts is None:
         return SPECIAL.get(name, name)
     if parts.direction == "inbound":
-        return f"the application at port {parts.port}"
+        # With ``--upstream auto``, port 80 stands for whichever port the application has.
+        return "the application" if parts.port == "80" else f"the application at port {parts.port}"
     return f"{parts.host} port {parts.port}{f', subset {parts.subset}' if parts.subset else ''}"
 
 

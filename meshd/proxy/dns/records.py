@@ -309,7 +309,10 @@ def unreachable_port_reason(
         return ""
     ports = sorted({cluster.port for cluster in matching})
     if port in ports:
-        return f"port {port} of {host} does not speak HTTP: use --bind {host}:{port}=:PORT to give the service its own local port"
+        return (
+            f"port {port} of {host} does not speak HTTP: connect to its own local port ($MESH_NAME_URL in `meshd up`,"
+            f" or else --bind {host}:{port}=:PORT)"
+        )
     return _missing_port_reason(host, port, ports)
 
 

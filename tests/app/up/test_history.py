@@ -43,7 +43,10 @@ def test_questions(output):
     assert ends_with_question(output)
 
 
-@pytest.mark.parametrize("output", ["", "Watching...", "Continue? y\r\ndone\r\n", "ready (2 ms)\r\n\x1b[0m", "\r 42 %"])
+@pytest.mark.parametrize(
+    "output",
+    ["", "Watching...", "Watching for changes... ", "Continue? y\r\ndone\r\n", "ready (2 ms)\r\n\x1b[0m", "\r 42 %"],
+)
 def test_a_watcher_asks_nothing(output):
     assert not ends_with_question(output)
 

@@ -281,3 +281,25 @@ def test_a_malformed_procfile(tmp_path):
     (tmp_path / "Procfile").write_text("web: true\nnpm run dev\n")
     code, text = finished(tmp_path, "up")
     assert (code, text.startswith("meshd: Procfile:2: expected NAME: COMMAND")) == (65, True)
+
+
+def test_up_has_the_limits_that_proxies_advise_and_no_port_80(tmp_path):
+    write_procfile(tmp_path, api=f"{SERVER} $PORT")
+    calls = f'curl -si 127.0.0.1:$MESH_GATEWAY_PORT/{"a" * 2000}; curl -s -H "x-request-id: abc" $MESH_API_URL; "$@" why abc'
+    command = ("sh", "-c", calls, "sh", sys.executable, "-m", "meshd")
+    _, text = finished(tmp_path, *UP, "--limit", "max-uri=1000", "--", *command)
+    assert "HTTP/1.1 414" in text
+    assert re.search(r"cluster +the application\n", text), text
+
+
+def test_published_sites_stay_on_the_laptop(tmp_path):
+    write_procfile(tmp_path, api=f"{SERVER} $PORT")
+    script = f'"$@" publish api web.localhost/api && echo a-long-secret | "$@" publish api https://api.localhost:{free_port()} --password me'
+    code, text = finished(tmp_path, *UP, "--", "sh", "-c", script, "sh", sys.executable, "-m", "meshd")
+    assert code == 0, text
+    server = tmp_path / "server"
+    (server / "store").mkdir(parents=True)
+    (server / "store/namespace=shop").symlink_to(tmp_path / "mesh")
+    (tmp_path / "mesh/deny.yaml").write_text(DENY)
+    code, text = finished(server, "analyze", "store")
+    assert (code, "in 1 document of 5 files" in text) == (0, True), text

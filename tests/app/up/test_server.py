@@ -117,14 +117,18 @@ def test_restart_reads_the_files_again_and_loses_no_request(tmp_path):
 
 
 def test_logs_have_earlier_and_later_lines(tmp_path):
-    with running_up(tmp_path, "job: echo first; exit 3\nbusy: seq 6000; echo $PAGER; sleep 600\n") as up:
+    with running_up(
+        tmp_path, "job: echo first; echo; echo second; exit 3\nbusy: seq 6000; echo $PAGER; sleep 600\n"
+    ) as up:
         up.wait_for(r"busy +\| cat")
         up.wait_for("job has exited")
-        assert up.run_meshd("logs", "job") == (0, "job   | first\nmeshd | job has exited (exit code 3)\n")
-        assert up.run_meshd("logs", "busy", "--tail", "2") == (0, "busy  | 6000\nbusy  | cat\n")
+        assert up.run_meshd("logs", "job") == (0, "first\n\nsecond\n")
+        lines = [line for line in up.run_meshd("logs")[1].splitlines() if "job" in line]
+        assert lines == ["job   | first", "job   |", "job   | second", "meshd | job has exited (exit code 3)"]
+        assert up.run_meshd("logs", "busy", "--tail", "2") == (0, "6000\ncat\n")
         (tmp_path / "src").mkdir()
         script = ["sh", "-c", '"$@" logs -f job | head -1', "sh", *MESHD]
-        assert run_command(script, cwd=tmp_path / "src", env=environment(tmp_path)).stdout == "job   | first\n"
+        assert run_command(script, cwd=tmp_path / "src", env=environment(tmp_path)).stdout == "first\n"
         runtime = next((tmp_path / "run/projects").iterdir()).resolve()
         assert {stat.S_IMODE(path.stat().st_mode) & 0o077 for path in (runtime, *runtime.glob("*.sock"))} == {0}
         with running(tmp_path, "logs", "-f", "--tail", "1") as logs:
@@ -143,6 +147,8 @@ def test_pdb_gets_the_keyboard(tmp_path):
         up.wait_for("run `meshd attach api`")
         with window(tmp_path, "attach", "api", columns=123) as first:
             first.wait_for(r"app.py\(\d\).*\n.*\n\(Pdb\) $")
+            # Ctrl-S stops nothing, and Ctrl-U erases it.
+            first.type("\x13\x15")
             first.type("p answer * 2, os.get_terminal_size().columns\r")
             first.wait_for(r"columns\r\n\(42, 123\)")
             with window(tmp_path, "attach", "api") as second:
@@ -178,3 +184,55 @@ def test_run_is_quiet_in_a_project(tmp_path):
         up.wait_for(r"\| 42")
         assert up.run_meshd("run", "--service", "job", "echo", "done")[1].splitlines()[1:] == ["done"]
         assert " INFO " in up.run_meshd("run", "--service", "job", "--log-level", "info", "true")[1]
+
+
+def attach_with_input(project, name, text):
+    (project / "input").write_text(text)
+    with (project / "input").open() as stdin:
+        result = run_command([*MESHD, "attach", name], cwd=project, env=environment(project), stdin=stdin)
+    return result.returncode, result.stderr
+
+
+@pytest.mark.parametrize("has_terminal", [False, True])
+def test_piped_input_arrives_or_the_command_fails(tmp_path, has_terminal):
+    text = "".join(f"{number}\x03\x13\n" for number in range(30000))
+    wait = "until test -e input; do sleep 0.1; done; sleep 4"
+    procfile = f"slow: {wait}; head -n 30000 >output\nshort: read line\nidle: echo ready; sleep 600\n"
+    (tmp_path / "Procfile").write_text(procfile)
+    with window(tmp_path, *UP) if has_terminal else running_up(tmp_path, procfile) as up:
+        up.wait_for(r"\| ready")
+        assert attach_with_input(tmp_path, "slow", text)[0] == 0
+        until(lambda: (tmp_path / "output").read_text() == text)
+        code, errors = attach_with_input(tmp_path, "short", "one\ntwo\n")
+        assert (code, "has not read all input" in errors) == (1, True), errors
+        if has_terminal:
+            code, errors = attach_with_input(tmp_path, "idle", "x" * 5000)
+            assert (code, "shorten the line" in errors) == (1, True), errors
+        with ThreadPoolExecutor() as pool:
+            result = pool.submit(attach_with_input, tmp_path, "idle", "unread\n")
+            until(lambda: finished(tmp_path, "restart", "idle")[0] == 0 and result.done())
+        code, errors = result.result()
+        assert (code, "restarted before it read" in errors) == (1, True), errors
+
+
+def test_each_checkout_has_its_own_processes(tmp_path):
+    one, other = tmp_path / "one", tmp_path / "one/other"
+    (other / "src").mkdir(parents=True)
+    procfile = 'job: echo "start $NAME"; while read line; do echo "$NAME got $line"; done\n'
+    for project in (one, other):
+        (project / ".env").write_text(f"NAME={project.name}\n")
+        (project / "run").mkdir(mode=0o700)
+    with running_up(one, procfile) as first:
+        first.wait_for("start one")
+        # Both belong to one user.
+        (other / "run/projects").symlink_to(one / "run/projects")
+        with running_up(other, procfile) as second:
+            second.wait_for("start other")
+            assert second.run_meshd("restart", "job")[0] == 0
+            assert attach_with_input(one, "job", "hello\n")[0] == 0
+            assert first.run_meshd("logs", "job") == (0, "start one\none got hello\n")
+            assert second.run_meshd("logs", "job") == (0, "start other\n" * 2)
+            (other / "Procfile").write_text("job\n")
+            for directory in (other, other / "src"):
+                result = run_command([*MESHD, "up", "--", "printenv", "NAME"], cwd=directory, env=environment(other))
+                assert (result.returncode, result.stdout) == (0, "other\n"), result.stderr
