@@ -112,7 +112,7 @@ def test_copies_decide_the_same_calls_in_both_projects(engine):
 
 def test_one_directory_can_be_mounted_twice(engine):
     engine.run("cat >meshd/compose.override.yaml", example("reference/namespace-directories.md", "volumes:"))
-    engine.run("docker compose --project-directory meshd stop mesh; rm meshd/mesh/namespace=*/*")
+    engine.run("docker compose --project-directory meshd stop mesh; rm -r meshd/mesh/namespace=*/*")
     engine.run("docker compose --project-directory meshd up --detach --wait")
     expect_the_same_calls(engine)
     engine.run("sed -i 's/api, worker/api/' shop/mesh/policies.yaml")
