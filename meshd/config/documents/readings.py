@@ -10,7 +10,7 @@ it. ``decide`` applies six rules to the published state and a scan:
    of its resources is such an error.
 4. A directory is lost if it is missing or deleted, or if an empty one has taken its place (``removals.py``).
 5. Nothing is kept silently: ``Reading.kept`` and ``State.overdue`` become errors, and a command can drop them.
-6. An edited file waits only for ``REST``, unless it depends on a change that waits longer (``dependencies.py``).
+6. Some kinds of edits wait only for ``REST``, even while another change waits longer (``dependencies.py``).
 
 ``start`` makes the first state from the record of the last process.
 """
@@ -29,7 +29,7 @@ from meshd.config.documents.removals import Change, Reading, compare, places_of
 from meshd.config.documents.source import Entry, Pending, Place, uncertain_files
 from meshd.config.documents.version import changes_only_endpoints
 from meshd.config.model.discovery.endpoints import ENDPOINT_KINDS, is_endpoint_change
-from meshd.config.yaml.document import Key
+from meshd.config.yaml.document import Document, Key
 from meshd.incremental.persistent import changed_keys, difference
 
 REST: Final = 0.3
@@ -192,7 +192,9 @@ def _time_of_rest(wait: Wait, change: Change) -> float:
     if change.missing and not change.new_entries:
         return max(wait.edited_at, min(wait.missing_since.values())) + REMOVAL_REST
     if change.missing or wait.has_slow_writer:
-        return wait.edited_at + REMOVAL_REST
+        # An instance that is removed just after an edit belongs to the same change.
+        removed_at = (since for since in wait.missing_since.values() if since <= wait.edited_at + REST)
+        return max((wait.edited_at, *removed_at)) + REMOVAL_REST
     if any(entry.document for entry in change.new_entries):
         return wait.edited_at + REST
     return wait.changed_at + REST
@@ -250,7 +252,7 @@ def _with_instances(published: Reading, change: Change, wait: Wait, now: float) 
         old, new = old_documents.get(entry.key), entry.document
         if new is None or entry.key in truncated or not is_endpoint_change(old, new):
             continue
-        if old is None or attrs.evolve(old, origin=new.origin) != new:
+        if old is None or (attrs.evolve(old, origin=new.origin) != new and _identity_of(old) == _identity_of(new)):
             added.append(entry)
     keys = {entry.key for entry in added}
     removed = {place for place in places_of(change.old_entries).union(published.kept) if place[0] in keys}
@@ -260,6 +262,12 @@ def _with_instances(published: Reading, change: Change, wait: Wait, now: float) 
         )
     waiting = {place: since for place, since in wait.missing_since.items() if place not in removed}
     return _replace_entries(published, removed, added), attrs.evolve(wait, missing_since=waiting)
+
+
+def _identity_of(instance: Document) -> tuple[object, ...]:
+    """What decides which services and policies an instance belongs to."""
+    resource = instance.resource
+    return instance.labels, getattr(resource, "labels", None), getattr(resource, "serviceAccount", None)
 
 
 def _after_commands(published: Reading, scan: Scan) -> Reading:

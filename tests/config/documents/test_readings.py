@@ -1,11 +1,16 @@
 """The single rules of ``readings.py`` and ``removals.py``. ``tests/control/sources/test_reader.py`` has whole cases."""
 
+import random
 import time
 from pathlib import Path
 
 import attrs
 import pytest
 
+from meshd.analysis.explain.config import MeshConfiguration
+from meshd.analysis.explain.decision import Verdict
+from meshd.analysis.explain.hops import explain
+from meshd.analysis.explain.request import ExplainRequest
 from meshd.config.documents.directory import DELETED, DirectoryStore, Tree, unreadable_finding
 from meshd.config.documents.readings import MAX_WAIT, REMOVAL_REST, REST, Scan, State, decide, start
 from meshd.config.documents.removals import GONE, MOUNT_DELETED, REPLACED, Reading, compare, places_of
@@ -210,6 +215,11 @@ def service(name, port=80):
     return resource("ServiceEntry", name, f"{{hosts: [{name}.test], ports: [{{number: {port}, name: http}}]}}")
 
 
+def split(first, second):
+    targets = f"{{destination: {{host: web}}, weight: {first}}}, {{destination: {{host: api}}, weight: {second}}}"
+    return resource("VirtualService", "s", f"{{hosts: [s.test], gateways: [g], http: [{{route: [{targets}]}}]}}")
+
+
 R, S = route("r"), route("s")
 ALLOW = Q.replace("DENY", "ALLOW")
 GATEWAY = resource("Gateway", "g", "{servers: [{port: {number: 80, name: h, protocol: HTTP}, hosts: [g.test]}]}")
@@ -224,16 +234,20 @@ V1, TO_V1 = instance("a", 1, "  labels: {app: a, version: v1}\n"), route("s", to
 DEPENDENCY_CASES = {
     "routes of other hosts": (R, S, route("s", to="api"), False),
     "a new route for another host": (R, "", S, False),
-    "a service": (P, service("e"), service("e", 81), False),
+    "a service": (P, service("e"), service("e", 81), True),
     "a timeout beside a protection": (P, S, route("s", timeout=2), False),
     "a new DENY policy": (P, "", Q, False),
     "an added DENY rule": (R, Q, policy("q", "312"), False),
     "a removed ALLOW rule": (R, ALLOW, policy("q", "2").replace("DENY", "ALLOW"), False),
-    "a route beside a Deployment": (DEPLOYMENT + R, "", S, False),
-    "a quota": (R, LIMIT, LIMIT.replace("5", "6"), False),
+    "a route beside a Deployment": (DEPLOYMENT + R, "", S, True),
+    "a quota": (R, LIMIT, LIMIT.replace("5", "6"), True),
     "a subset with the version of an instance": (V1, TO_V1, TO_V1.replace("1s", "2s"), False),
     "a selector for that version": (V1, SELECTING, SELECTING.replace("app: shop", "version: v1"), True),
     "other workloads of a ServiceEntry beside a protection": (P, SELECTING, SELECTING.replace("shop", "admin"), True),
+    "other weights": (P, split(90, 10), split(50, 50), False),
+    "a first weight for a destination": (P, split(100, 0), split(90, 10), True),
+    "another subset": (V1, TO_V1.replace("subset: v1", "subset: v2"), TO_V1, True),
+    "another name of the same host": (route("r", "web"), "", route("s", "web.default.svc.cluster.local"), True),
     "a renamed route": (R, "", route("s", "r.test"), True),
     "a host below a wildcard": (route("r", "*.test"), "", S, True),
     "a short host below a wildcard": (resource("DestinationRule", "d", "{host: '*.local'}"), "", S, True),
@@ -302,12 +316,6 @@ def test_a_policy_in_another_file_is_compared_with_the_one_that_it_replaces(old,
     assert "store/y.yaml" not in files.state.published.tree.files
 
 
-def test_an_unchanged_policy_moves_without_waiting():
-    files = Files(r=R, x=ALLOW + P)
-    files.at(0, r=None, x=P, y=ALLOW)
-    assert (files.at(REST), files.text_of("y")) == ("pqr", ALLOW)
-
-
 def test_an_edit_waits_for_a_removed_route_to_its_alias():
     alias = "---\napiVersion: v1\nkind: Service\nmetadata: {name: %s}\nspec: {type: ExternalName, externalName: %s}\n"
     aliases = alias % ("shop", "www.default.svc.cluster.local") + alias % ("www", "web.default.svc.cluster.local")
@@ -318,9 +326,9 @@ def test_an_edit_waits_for_a_removed_route_to_its_alias():
 
 
 def test_an_edit_waits_for_an_edit_that_waits():
-    files = Files(p=P)
-    files.at(0, p=None, s=route("s", to="e.test"), e=service("e"), f=service("f"))
-    assert files.at(REST) == "fp"
+    files = Files(r=R)
+    files.at(0, r=None, s=route("s", to="e.test"), e=service("e"), q=Q)
+    assert files.at(REST) == "qr"
 
 
 @pytest.mark.parametrize("app", ["admin", "Admin"])
@@ -331,10 +339,112 @@ def test_a_new_selector_waits_for_the_removal_of_an_instance_that_it_selects(app
     assert files.text_of("y") == selecting("shop")
 
 
-def test_a_move_between_two_other_files_does_not_wait():
-    files = Files(p=P, x=service("e") + service("f"))
-    files.at(0, p=None, x=service("f"), y=service("e"))
-    assert (files.at(REST), files.text_of("y")) == ("efp", service("e"))
+def test_a_selector_waits_for_an_instance_whose_removal_has_begun_earlier():
+    files = Files(a=A, x=instance("x", 1, "  labels: {app: admin}\n"), y=selecting("shop"))
+    files.at(0, a=None)
+    files.at(2, x=None)
+    assert files.at(REMOVAL_REST) == "webx"
+    files.at(REMOVAL_REST, y=selecting("admin"))
+    files.at(REMOVAL_REST + 1)
+    assert files.text_of("y") == selecting("shop")
+
+
+def test_a_selector_waits_for_an_instance_that_is_removed_just_after_it():
+    files = Files(x=instance("x", 1, "  labels: {app: admin}\n"), y=selecting("shop"))
+    files.at(0, y=selecting("admin"))
+    files.at(0.2, x=None)
+    files.at(REMOVAL_REST)
+    assert files.text_of("y") == selecting("shop")
+    assert files.time_of_rest() == 0.2 + REMOVAL_REST
+
+
+def tier_instance(name, host, labels):
+    return instance(name, host, f"  labels: {{{labels}}}\n")
+
+
+def two_paths(name, host, first, second):
+    rules = (
+        f"{{match: [{{uri: {{prefix: {path}}}}}], route: [{{destination: {{host: {to}}}}}]}}"
+        for path, to in (first, second)
+    )
+    return resource("VirtualService", name, f"{{hosts: ['{host}'], gateways: [g], http: [{', '.join(rules)}]}}")
+
+
+def path_policy(action, *paths):
+    rules = ", ".join(f"{{to: [{{operation: {{paths: [{path}]}}}}]}}" for path in paths)
+    return policy("p", "").replace("DENY", action).replace("rules:", f"rules: [{rules}]")
+
+
+def versions_of_route(name):
+    return [
+        *(route(name, to=to, timeout=timeout) for to in ("web", "api", "'web', subset: v1") for timeout in (1, 2)),
+        route(name, "*.test"),
+        two_paths(name, "r.test", ("/a", "api"), ("/c", "web")),
+    ]
+
+
+VERSIONS = {
+    "gateway": [GATEWAY.replace("[g.test]", hosts) for hosts in ("['*']", "['*.test']", "[s.test]")],
+    "r": versions_of_route("r"),
+    "s": versions_of_route("s"),
+    "web": [selecting("shop"), selecting("admin")],
+    "api": [selecting(app).replace("web", "api") for app in ("shop", "admin")],
+    "subsets": [SUBSETS.replace("name: v1", f"name: v1, labels: {{version: {each}}}") for each in ("v1", "v2")],
+    "shop": [tier_instance("shop", 1, f"app: shop, version: {each}") for each in ("v1", "v2")],
+    "admin": [tier_instance("admin", 2, f"app: {app}, version: v2") for app in ("admin", "shop")],
+    "policy": [path_policy(action, *paths) for action in ("ALLOW", "DENY") for paths in (["/a"], ["/a", "/b"])],
+}
+"""The possible texts of each file of a random store."""
+
+
+def served(tree):
+    """The requests that pass the gateway and a sidecar, each with the instances that may get it."""
+    documents = [entry.document for file in tree.files for entry in tree.entries_of(file)]
+    config = MeshConfiguration.of(documents, complete=True)
+    found = set()
+    for url in (f"http://{host}.test/{path}" for host in "rs" for path in "ab"):
+        if any(each.kind == "Gateway" for each in documents):
+            result = explain(
+                config, ExplainRequest.of({"url": url, "mode": "gateway", "through": "g"}), needs_positions=False
+            )
+            if result.verdict is Verdict.ALLOW:
+                found.update((url, endpoint) for endpoint in result.hops[0].decision.endpoints)
+    return found
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(3))
+def test_the_state_between_serves_only_what_the_old_or_the_new_one_serves(seed):
+    chance, compared = random.Random(seed), 0
+    for _ in range(25):
+        texts = {name: chance.choice(versions) for name, versions in VERSIONS.items()}
+        files = Files(**texts)
+        old = files.state.published.tree
+        assert not old.invalid
+        # Routes and policies are the kinds that can go first, so most changes have them.
+        removed = chance.choice(["r", chance.choice(list(VERSIONS))])
+        edited = sorted({chance.choice(["s", "s", "policy"]), chance.choice(["s", *VERSIONS])} - {removed})
+        files.at(0, **{removed: None}, **{name: chance.choice(VERSIONS[name]) for name in edited})
+        files.at(REST)
+        between, new = files.state.published.tree, files.state.last_scan.tree
+        if any(between.entries_of(file) != old.entries_of(file) for file in old.files) and (found := served(between)):
+            compared += 1
+            assert not (more := found - served(old)) or more <= served(new), (texts, removed, edited)
+    assert compared
+
+
+@pytest.mark.parametrize("kind", ["WorkloadEntry", "WorkloadGroup"])
+def test_new_labels_wait_for_the_removal_of_a_route(kind):
+    spec = (
+        "{address: 10.0.0.1, labels: {app: %s}}"
+        if kind == "WorkloadEntry"
+        else "{metadata: {labels: {app: %s}}, template: {}}"
+    )
+    files = Files(r=R, s=selecting("shop"), y=resource(kind, "admin", spec % "internal"))
+    before = files.state.published.tree.entries_of("store/y.yaml")
+    files.at(0, r=None, y=resource(kind, "admin", spec % "shop"))
+    files.at(1)
+    assert files.state.published.tree.entries_of("store/y.yaml") == before
 
 
 def test_no_edit_goes_first_if_a_directory_was_replaced():
