@@ -309,6 +309,11 @@ class DirectoryStore:
         self._uncertain = ChunkCache[Entry, str](uncertain_files)
 
     @property
+    def tree(self) -> Tree:
+        """The result of the last scan."""
+        return self._tree
+
+    @property
     def path_count(self) -> int:
         """The number of files and directories that a whole scan checks."""
         return len(self._tree.files) + len(self._tree.other_files) + len(self._tree.identities)

@@ -41,6 +41,8 @@ RESCAN_INTERVAL = 2.0
 SECONDS_PER_WATCHED_PATH = 0.02
 """Checking a path takes about 20 µs, so the full checks of a store with notifications need 0.1 % of a CPU."""
 SECONDS_PER_POLLED_PATH = 0.002
+MAX_CHECK_INTERVAL = 50.0
+"""Seconds. A change whose notification was lost must still be found, and come to rest, within ``readings.MAX_WAIT``."""
 
 _STEP_MS = 10
 _DEBOUNCE_MS = 60
@@ -116,6 +118,7 @@ class NativeWatcher:
         self._directories = directories
         self._notifications = self._subscribe()
         self._stop = threading.Event()
+        self._is_outdated = False
         self._thread: threading.Thread | None = None
         self._paths: set[str] = set()
         self._event = trio.Event()
@@ -136,6 +139,10 @@ class NativeWatcher:
         await self._event.wait()
         paths, self._paths, self._event = self._paths, set(), trio.Event()
         return paths
+
+    def renew(self) -> None:
+        """Subscribe again soon. After a lost notification, a new directory may not be watched."""
+        self._is_outdated = True
 
     def close(self) -> None:
         """Stop the thread, which checks for this every ``_STEP_MS``. Idempotent."""
@@ -168,10 +175,12 @@ class NativeWatcher:
         paths = self._notifications.wait(self._stop, debounce_ms=_DEBOUNCE_MS, step_ms=_STEP_MS, timeout_ms=_TIMEOUT_MS)
         is_replaced = [directory_at(each) for each in self._directories] != self._identities
         roots = {str(Path(each).absolute()) for each in self._directories}
-        visible = (path for path in paths if any("/." not in path.removeprefix(root) for root in roots))
+        bases = {*map(Path, roots), *(Path(each).resolve() for each in roots)} if paths else ()
+        visible = (path for path in paths if any(_is_visible_below(base, Path(path)) for base in bases))
         # A new directory can have the inode of a deleted one, and one that becomes readable is not watched yet.
-        if not is_replaced and not any(map(directory_at, visible)):
+        if not (self._is_outdated or is_replaced or any(map(directory_at, visible))):
             return paths
+        self._is_outdated = False
         with suppress(OSError, RuntimeError):
             old, self._notifications = self._notifications, self._subscribe()
             old.close()
@@ -181,6 +190,18 @@ class NativeWatcher:
     def _set_changed(self, paths: set[str]) -> None:
         self._paths |= paths
         self._event.set()
+
+
+def _is_visible_below(root: Path, path: Path) -> bool:
+    return path.is_relative_to(root) and not any(part.startswith(".") for part in path.relative_to(root).parts)
+
+
+def _are_reported(changed: Collection[str], reported: Collection[str]) -> bool:
+    """Whether each changed path, or a directory above it, is among the reported absolute paths."""
+    known = set(map(Path, reported))
+    return all(
+        path in known or not known.isdisjoint(path.parents) for path in (Path(each).absolute() for each in changed)
+    )
 
 
 def make_watcher(paths: Sequence[str]) -> Watcher:
@@ -205,7 +226,7 @@ def full_check_interval(paths: int, *, has_notifications: bool) -> float:
     With notifications, the check only finds rare changes, such as a write through a new hard link.
     """
     if has_notifications:
-        return max(RESCAN_INTERVAL, paths * SECONDS_PER_WATCHED_PATH)
+        return min(MAX_CHECK_INTERVAL, max(RESCAN_INTERVAL, paths * SECONDS_PER_WATCHED_PATH))
     return min(RESCAN_INTERVAL, max(POLL_INTERVAL, paths * SECONDS_PER_POLLED_PATH))
 
 
@@ -440,11 +461,30 @@ class FileSource:
             trusted_until = -math.inf
         elif isinstance(watcher, NativeWatcher) and not self._changed_since_check:
             trusted_until = self._checked_at + self._check_interval(watcher)
-        if self._directory is not None and paths is not None and now < trusted_until:
+        if (
+            self._directory is not None
+            and paths is not None
+            and now < min(trusted_until, self._checked_at + MAX_CHECK_INTERVAL)
+        ):
             self._directory.expect(paths)
         else:
             self._checked_at, self._trusted_until, self._changed_since_check = now, -math.inf, False
-        return await self._run_sync(self._store.read)
+        if self._directory is None or last is None or not (isinstance(watcher, NativeWatcher) and watcher.is_reliable):
+            return await self._run_sync(self._store.read)
+        return await self._run_sync(partial(self._read_and_renew, self._directory, watcher, paths or ()))
+
+    def _read_and_renew(
+        self, directory: DirectoryStore, watcher: NativeWatcher, reported: Collection[str]
+    ) -> SourceSet:
+        """Read, and renew the subscription if a full check finds a change that it has not reported."""
+        before = directory.tree
+        sources = self._store.read()
+        tree = directory.tree
+        # Changes behind links are never reported, but new directories should be.
+        if tree.is_whole and not (directory.may_change_unreported and tree.identities == before.identities):
+            if not _are_reported(tree.changes_since(before), reported):
+                watcher.renew()
+        return sources
 
     def _note_paths(self, paths: Collection[str] | None) -> None:
         self._paths = None if paths is None or self._paths is None else self._paths.union(paths)

@@ -398,6 +398,47 @@ async def test_native_follows_a_replaced_directory(tmp_path: Path, monkeypatch: 
             (root / "a.yaml").touch()
 
 
+async def test_native_subscribes_again_for_a_new_directory_below_a_relative_root(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    with closing(NativeWatcher(["."])) as watcher, trio.fail_after(20):
+        (tmp_path / "team").mkdir()
+        assert await watcher.wait_change() == {str(Path.cwd())}
+
+
+async def test_a_directory_whose_event_was_lost_is_watched_after_the_next_check(
+    tmp_path: Path, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(files, "_TIMEOUT_MS", 20)
+    monkeypatch.setattr(files, "full_check_interval", lambda *_, **__: 0.05)
+    watcher = NativeWatcher([str(tmp_path)])
+    if not watcher.is_reliable:
+        pytest.skip("this file system is polled")
+    watcher._notifications.close()
+    watcher._notifications = deaf = files.Notifications([])
+    store, sets = DirectoryStore([tmp_path], Loader(), wall_clock=lambda: math.inf), list[SourceSet]()
+    nursery.start_soon(FileSource(store, lambda: watcher, run_sync=inline, directory=store).run, sets.append)
+    with trio.fail_after(10):
+        await files.wait_until(lambda: bool(sets))
+        (tmp_path / "team").mkdir()
+        await files.wait_until(lambda: watcher._notifications is not deaf)
+
+
+async def test_a_large_store_finds_an_unreported_edit_within_a_minute(
+    tmp_path: Path, nursery: trio.Nursery, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(files, "SECONDS_PER_WATCHED_PATH", 1000.0)
+    store, sets = DirectoryStore([tmp_path], Loader(), wall_clock=lambda: math.inf), list[SourceSet]()
+    reader = FileReader(store, trio.current_time)
+    source = FileSource(reader, lambda: SilentWatcher(is_reliable=True), run_sync=inline, directory=store)
+    nursery.start_soon(source.run, sets.append)
+    await trio.sleep(1)
+    (tmp_path / "a.yaml").write_text(namespace("a"))
+    await trio.sleep(56)
+    assert len(sets[-1].entries) == 1
+
+
 class SilentWatcher(NativeWatcher):
     """The system's watcher without its thread, for virtual time."""
 
