@@ -112,20 +112,20 @@ def describe_from_files(name: str, namespace: str, paths: Sequence[Path]) -> Des
     from meshd.analysis.repository.runner import Surroundings, report_of, run_analysis
     from meshd.analysis.repository.selection import Request
     from meshd.cli.analyze.registrations import fetch_registrations
-    from meshd.cli.explain.local import configuration_of
-    from meshd.config.documents.offline import merge_entries, offline_loader
-    from meshd.config.kinds.fields import DEFAULT_NAMESPACE
+    from meshd.cli.explain.local import usable_documents
+    from meshd.config.model.gateway_api import infrastructure
     from meshd.control.sources.sidecars.workloads import drop_redeclared_services, join_groups
 
     registrations = fetch_registrations(paths)
     registered = registrations.documents
     request = Request(paths=tuple(paths))
     analysis = run_analysis(request, Surroundings(datetime.now(UTC), registered, registrations.proxies))
-    content = analysis.content
-    loaded = merge_entries(offline_loader(DEFAULT_NAMESPACE), content.entries, content.findings, None, None)
-    config = configuration_of(loaded)
+    (loaded,) = analysis.loaded
+    documents = usable_documents(loaded)
     if registered:
-        config = MeshConfiguration.of(join_groups(drop_redeclared_services((*config.documents, *registered))))
+        declared = (*documents, *infrastructure.services(documents))
+        documents = tuple(join_groups(drop_redeclared_services((*declared, *registered))))
+    config = MeshConfiguration.of(documents)
     try:
         return describe(config, name, namespace, report_of(analysis, request).findings)
     except ConfigError as error:

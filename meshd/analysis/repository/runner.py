@@ -93,11 +93,12 @@ class Surroundings:
 
 @attrs.frozen
 class Analysis:
-    """The result for some files, before findings are hidden. There is one of the ``contexts`` for each variant."""
+    """The result for some files, before findings are hidden. ``loaded`` and ``contexts`` have one item a variant."""
 
     content: Content
     extent: Extent
     findings: tuple[Finding, ...]
+    loaded: tuple[LoadedConfig, ...]
     contexts: tuple[AnalyzerContext, ...]
     unserved: tuple[Finding, ...]
     by_annotation: Mapping[str, frozenset[str]]
@@ -129,6 +130,7 @@ def run_analysis(
     analyzers = (*select_analyzers(request.analyzers), *surroundings.additional)
     findings: list[Finding] = []
     unserved: list[Finding] = []
+    merged: list[LoadedConfig] = []
     contexts: list[AnalyzerContext] = []
     by_annotation: dict[str, frozenset[str]] = {}
     analyzed: set[Key] = set()
@@ -139,6 +141,7 @@ def run_analysis(
     for variant in content.variants():
         loaded = merge_entries(loader, variant.entries, content.findings, request.mesh_config, request.mesh_networks)
         context = _build_context(loaded, surroundings, envoy=request.envoy, complete=extent is Extent.COMPLETE)
+        merged.append(loaded)
         contexts.append(context)
         of_files = (*_validation_findings(loaded, request), *findings_of_lists(loaded.documents))
         assessed = [(finding, Certainty()) for finding in of_files]
@@ -162,6 +165,7 @@ def run_analysis(
         content,
         extent,
         distinct,
+        tuple(merged),
         tuple(contexts),
         tuple(unserved),
         by_annotation,

@@ -18,6 +18,7 @@ from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.model.replacement import (
     selects_labels,
 )
+from meshd.config.yaml.document import Document
 from meshd.errors import UNUSABLE, StartError
 
 NO_EFFECT_CODES = frozenset({FIELD_NOT_SUPPORTED, KIND_NOT_SUPPORTED, FIELD_WITHOUT_EFFECT})
@@ -34,14 +35,14 @@ def load_mesh_configuration(
     """
     stdin = standard_input() if any(str(path) == STDIN for path in paths) else None
     loaded = load(paths, mesh_config, mesh_networks, stdin)
-    return configuration_of(loaded), loaded.findings
+    return MeshConfiguration.of(usable_documents(loaded)), loaded.findings
 
 
-def configuration_of(loaded: LoadedConfig) -> MeshConfiguration:
-    """The same for files that are already read."""
+def usable_documents(loaded: LoadedConfig) -> tuple[Document, ...]:
+    """The resources of such a configuration, from files that are already read."""
     if not loaded.documents and loaded.errors:
         raise StartError("; ".join(str(finding) for finding in loaded.errors[:5]), exit_code=UNUSABLE)
-    return MeshConfiguration.of(with_lists(loaded.documents))
+    return with_lists(loaded.documents)
 
 
 def relevant_findings(

@@ -39,7 +39,7 @@ def applies_to(policy: NamedResource[Policy], namespace: str, labels: Mapping[st
     """
     targets = target_refs(policy.resource)
     if not targets:
-        namespaces = (namespace, root_namespace, replaced_namespace(namespace, labels))
+        namespaces = _policy_namespaces(namespace, labels, root_namespace)
         return policy.namespace in namespaces and selects_labels(selector_labels(policy.resource).items(), labels)
     name = labels.get(GATEWAY_NAME, "")
     return policy.namespace == namespace and any(
@@ -54,11 +54,16 @@ def policies_for_workload(
 ) -> Iterator[NamedResource[Policy]]:
     """The policies for a workload, those of the root namespace first, then by name."""
     workload_labels = dict(labels)
-    namespaces = (namespace, root_namespace, replaced_namespace(namespace, workload_labels))
+    namespaces = _policy_namespaces(namespace, workload_labels, root_namespace)
     nearby = [policy for policy in policies if policy.namespace in namespaces]
     for policy in sorted(nearby, key=lambda each: (each.namespace != root_namespace, each.namespace, each.name)):
         if applies_to(policy, namespace, workload_labels, root_namespace):
             yield policy
+
+
+def _policy_namespaces(namespace: str, labels: Mapping[str, str], root_namespace: str) -> tuple[str, ...]:
+    """The namespaces whose policies can apply to a workload."""
+    return namespace, root_namespace, replaced_namespace(namespace, labels)
 
 
 def protections_of(mesh: Mesh) -> tuple[NamedResource[Any], ...]:
