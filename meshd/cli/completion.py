@@ -6,9 +6,11 @@ complete the name of a command.
 
 from __future__ import annotations
 
+import json
 import os
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Annotated, Any, Final
 
@@ -194,6 +196,25 @@ def _services() -> Iterator[str]:
     rows, hosts, _ = proxy_rows()
     yield from (row["service"] for row in rows if row["service"])
     yield from hosts
+    with suppress(MeshdError):
+        yield from _declared_services()
+
+
+def _declared_services() -> Iterator[str]:
+    """The services of the configuration, which need not have a proxy."""
+    from meshd.cli.clients.control import query_control_plane, resolve_control_plane
+    from meshd.cli.proxy_status.rows import LIMITS
+    from meshd.protocol.messages.operator import ObjectsRequest, ObjectsResponse
+    from meshd.protocol.messages.proxy import write
+
+    control = resolve_control_plane("", fallback_hint="", limits=LIMITS)
+    for kind in ("Service", "ServiceEntry"):
+        # With this query, the control plane sends hosts and ports, and renders no YAML.
+        request = write(ObjectsRequest(kind, texts=kind == "ServiceEntry"))
+        for row in query_control_plane(control, ObjectsResponse, "objects?for=sites", request).objects:
+            spec = json.loads(row.value or "{}").get("spec") or {}
+            names = [row.name] if kind == "Service" else spec.get("hosts") or ()
+            yield from (name for name in names if isinstance(name, str) and "*" not in name)
 
 
 def _local_proxies() -> Iterable[str]:

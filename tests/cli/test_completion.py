@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import shutil
 import subprocess
 import sys
@@ -12,6 +13,7 @@ import pytest
 from meshd.cli import completion
 from meshd.cli.commands import ALIASES, COMMANDS
 from meshd.cli.completion import SCRIPTS, completions
+from meshd.protocol.messages.operator import ObjectRow, ObjectsResponse
 from tests.support.system.programs import run_command
 
 
@@ -65,6 +67,18 @@ def test_names_of_proxies(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_commands_offer_the_services(monkeypatch: pytest.MonkeyPatch, command: str) -> None:
     monkeypatch.setattr("meshd.cli.proxy_status.rows.proxy_rows", lambda: ([{"service": "reviews"}], ("ratings",), ()))
     assert names(*command.split(), "r") == ["reviews", "ratings"]
+
+
+def test_services_without_a_proxy_are_offered(monkeypatch: pytest.MonkeyPatch) -> None:
+    def query(_control: object, _kind: type, _path: str, request: bytes) -> ObjectsResponse:
+        kind = json.loads(request)["kind"]
+        value = json.dumps({"spec": {"hosts": ["db.test", "*.test"]}}) if kind == "ServiceEntry" else ""
+        return ObjectsResponse("1", (ObjectRow(kind, "v1", "default", "web", "", value=value),))
+
+    monkeypatch.setattr("meshd.cli.proxy_status.rows.proxy_rows", lambda: ([], (), ()))
+    monkeypatch.setattr("meshd.cli.clients.control.resolve_control_plane", lambda *_, **__: None)
+    monkeypatch.setattr("meshd.cli.clients.control.query_control_plane", query)
+    assert names("describe", "") == ["web", "db.test"]
 
 
 def test_without_a_mesh_nothing_is_offered() -> None:
