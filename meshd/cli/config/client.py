@@ -154,7 +154,13 @@ def send_request(control: str, kind: type[T], path: str, request: Any = None) ->
 
 
 def find_resources(
-    control: str, objects: Mapping[str, Sequence[str]], namespace: str, selector: str, *, texts: bool = False
+    control: str,
+    objects: Mapping[str, Sequence[str]],
+    namespace: str,
+    selector: str,
+    *,
+    texts: bool = False,
+    annotation: str = "",
 ) -> tuple[ObjectRow, ...]:
     """Resources of the configuration.
 
@@ -164,16 +170,18 @@ def find_resources(
         namespace: The namespace; "" means all.
         selector: The labels that they must have.
         texts: Whether to return their YAML, too.
+        annotation: The control plane may omit the resources that do not have this annotation.
 
     Raises:
         MeshdError: a named resource does not exist. Otherwise as ``send_request``.
     """
     requirements = read_selector(selector)
+    path = f"objects?annotation={annotation}" if annotation else "objects"
     selected: list[ObjectRow] = []
     for kind, names in objects.items():
         name = names[0] if len(names) == 1 else ""
         request = ObjectsRequest(kind, name, namespace, texts or bool(requirements))
-        rows = send_request(control, ObjectsResponse, "objects", request).objects
+        rows = send_request(control, ObjectsResponse, path, request).objects
         for missing in {*names} - {row.name for row in rows}:
             where = f" in the namespace {namespace}" if namespace else ""
             raise MeshdError(f"there is no {kind} {missing}{where}{_suggestion(control, kind, missing)}")

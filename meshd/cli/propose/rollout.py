@@ -80,7 +80,7 @@ def enforce_policies(control: str) -> ChangeResponse:
 
 
 def _dry_run_policies(control: str) -> list[Resource]:
-    policies = _filter_dry_run(find_resources(control, {KIND: []}, "", "", texts=True))
+    policies = _filter_dry_run(find_resources(control, {KIND: []}, "", "", texts=True, annotation=PROPOSED_ANNOTATION))
     if not policies:
         raise StartError(
             "there are no proposed policies in dry run: see `meshd propose policies --dry-run`", exit_code=1

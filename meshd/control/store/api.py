@@ -6,6 +6,7 @@ import json
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Final
+from urllib.parse import unquote
 
 import attrs
 import trio
@@ -110,6 +111,8 @@ class ChangeApi:
         # Earlier control planes ignore a query, but refuse an unknown field of the body.
         if operation == self._objects and query == "for=sites":
             operation = partial(self._objects, for_sites=True)
+        elif operation == self._objects and query.startswith("annotation="):
+            operation = partial(self._objects, annotation=unquote(query.removeprefix("annotation=")))
         try:
             return Response(200, write(await operation(body, operator)), headers)
         except ChangeRefused as refused:
@@ -125,12 +128,15 @@ class ChangeApi:
         except NotWritable as error:
             raise Refusal(400, "not_writable", str(error)) from error
 
-    async def _objects(self, body: bytes, operator: Operator, *, for_sites: bool = False) -> ObjectsResponse:
+    async def _objects(
+        self, body: bytes, operator: Operator, *, for_sites: bool = False, annotation: str = ""
+    ) -> ObjectsResponse:
         for_editor = operator.role >= Role.EDITOR
-        return await self.list_objects(read(ObjectsRequest, body), for_editor=for_editor, for_sites=for_sites)
+        request = read(ObjectsRequest, body)
+        return await self.list_objects(request, for_editor=for_editor, for_sites=for_sites, annotation=annotation)
 
     async def list_objects(
-        self, request: ObjectsRequest, *, for_editor: bool = False, for_sites: bool = False
+        self, request: ObjectsRequest, *, for_editor: bool = False, for_sites: bool = False, annotation: str = ""
     ) -> ObjectsResponse:
         """Return the applied resources that a request selects. Only editors get their secrets.
 
@@ -151,6 +157,7 @@ class ChangeApi:
             for each in _with_held(deps.documents(), held, deps.content())
             if (not names or each.kind in names)
             and request.name in ("", each.name)
+            and (not annotation or annotation in each.annotations)
             and (not request.namespace or each.namespace in ("", request.namespace))
         )
         present = StoreView(deps.content(), str, deps.name_of, deps.read_text, cache=self.changer.cache)

@@ -24,7 +24,7 @@ class FakeControlPlane:
         self.searches = 0
         self.applied: list[Any] = []
 
-    def find(self, *_: object, texts: bool = False) -> tuple[ObjectRow, ...]:
+    def find(self, *_: object, texts: bool = False, annotation: str = "") -> tuple[ObjectRow, ...]:
         self.searches += 1
         return tuple(
             ObjectRow(
@@ -36,6 +36,7 @@ class FakeControlPlane:
                 value=json.dumps(each) if texts else "",
             )
             for each in self.policies
+            if not annotation or annotation in each["metadata"]["annotations"]
         )
 
     def ask(self, _control: str, _kind: type, _question: str, asked: ChangeRequest) -> ChangeResponse:

@@ -63,6 +63,7 @@ async def test_what_is_applied_is_in_force_when_the_answer_comes(mesh: Mesh, ope
         "applied/default/VirtualService-reviews.yaml:1:1",
         1,
     )
+    assert not (await shop.ask("objects?annotation=meshd.dev/proposed", ObjectsRequest("vs"))).get("objects")
     done = await shop.ask("wait", WaitRequest(answer["version"], 10), EVA)
     assert (done["done"], done["proxies"], done["version"]) == (True, 2, answer["version"])
     assert await shop.said() == "hello"

@@ -38,7 +38,8 @@ class Shop:
         changes = self.mesh.control.components.api.operator_handlers.changes
         assert changes is not None
         body = b"" if asked is None else write(asked)
-        return json.loads((await changes.answer(changes.by_name[question], body, operator)).body)
+        name, _, query = question.partition("?")
+        return json.loads((await changes.answer(changes.by_name[name], body, operator, query)).body)
 
     async def apply(self, text: str, operator: Operator = ANNA, **how: Any) -> Any:
         return await self.ask("apply", ChangeRequest((SentText("sent.yaml", text),), **how), operator)
