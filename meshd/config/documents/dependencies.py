@@ -76,14 +76,19 @@ def _edits_of(change: Change, entries: Iterable[Entry], kept: Iterable[Place]) -
         before, after = old.get((key, file), ()), new.get((key, file), ())
         if key is None and not any(entry.may_protect for entry in (*before, *after)):
             continue
-        is_valid = len(before) <= 1 and len(after) <= 1 and all(entry.document for entry in (*before, *after))
-        if not is_valid or key in unchanged or len(files[key]) > 1:
+        if key in unchanged or len(files[key]) > 1:
             edits.append(_Edit(file))
-            continue
-        edit = _Edit(file, before[0].document if before else None, after[0].document if after else None)
-        if not (edit.old and edit.new and attrs.evolve(edit.old, origin=edit.new.origin) == edit.new):
+        elif edit := _edit_of(file, before, after):
             edits.append(edit)
     return edits
+
+
+def _edit_of(file: str, before: Sequence[Entry], after: Sequence[Entry]) -> _Edit | None:
+    """None if the resource has only moved to another line."""
+    if len(before) > 1 or len(after) > 1 or not all(entry.document for entry in (*before, *after)):
+        return _Edit(file)
+    old, new = (entries[0].document if entries else None for entries in (before, after))
+    return None if old and new and attrs.evolve(old, origin=new.origin) == new else _Edit(file, old, new)
 
 
 def _passes_no_more(edit: _Edit) -> bool:
