@@ -134,7 +134,6 @@ def run_analysis(
     contexts: list[AnalyzerContext] = []
     by_annotation: dict[str, frozenset[str]] = {}
     analyzed: set[Key] = set()
-    unreadable: set[Key] = set()
     # A control plane uses one definition for all routes, so only a repository has alternatives.
     copies = {} if extent is Extent.COMPLETE else differing_copies(content.entries)
     recheck = partial(_reference_findings, request, surroundings, analyzers)
@@ -155,7 +154,6 @@ def run_analysis(
         unserved += (each for each in _unserved_ingresses(context) if each.origin.file not in variant.borrowed)
         by_annotation |= suppressions_from_annotations((*loaded.documents, *loaded.invalid))
         analyzed.update(each.key for each in (*loaded.documents, *loaded.invalid) if not each.derived)
-        unreadable.update(loaded.unreadable_keys)
     # Each document of a template has the same finding.
     distinct = (
         *(each for each in findings if not isinstance(each, SkippedInput)),
@@ -170,7 +168,7 @@ def run_analysis(
         tuple(unserved),
         by_annotation,
         frozenset(analyzed),
-        frozenset(unreadable),
+        frozenset(key for each in merged for key in each.unreadable_keys),
     )
 
 
