@@ -4,7 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
+import attrs
+
+from meshd.control.graph.figures import loads
 from meshd.protocol.messages.operator import GraphEdge, GraphNode, GraphResponse
+from tests.support.builders.graphs import SECONDS, measured
 
 OUTSIDE = GraphNode("unknown", "unknown", "", "unknown")
 GATEWAY = GraphNode("istio-system/istio-ingressgateway", "istio-ingressgateway", "istio-system", "gateway")
@@ -25,7 +29,8 @@ def edge(source: GraphNode, target: GraphNode, took: float, rate: float = 5.0, *
 
 
 def graph(*edges: GraphEdge, nodes: tuple[GraphNode, ...] = ()) -> GraphResponse:
-    return GraphResponse(1.7e9, 60.0, (OUTSIDE, GATEWAY, PAGE, REVIEWS, RATINGS, *nodes), edges)
+    response = GraphResponse(1.7e9, 60.0, (OUTSIDE, GATEWAY, PAGE, REVIEWS, RATINGS, *nodes), edges)
+    return attrs.evolve(response, loads=tuple(loads(measured(response), SECONDS)))
 
 
 SLOW = graph(

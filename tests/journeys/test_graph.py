@@ -9,7 +9,6 @@ from itertools import pairwise
 import pytest
 import trio
 
-from meshd.cli.top.load import workload_loads
 from meshd.errors import ConnectionLost, MeshdError
 from meshd.net.http.abc import ServerStream
 from meshd.net.http.headers import Headers, ResponseHead
@@ -61,7 +60,7 @@ async def test_every_call_counts_once_and_what_is_slow_is_found(mesh: Mesh) -> N
     for _ in range(30):
         await bookinfo.page()
     await mesh.sleep(8)
-    slowest = max(workload_loads(await graph(mesh, "seconds=30")), key=lambda load: load.own_ms)
+    slowest = max((await graph(mesh, "seconds=30")).loads, key=lambda load: load.own_ms)
     assert slowest.id == "default/ratings-v1"
     assert slowest.own_ms == pytest.approx(2000, rel=0.25)
 

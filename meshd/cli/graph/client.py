@@ -11,8 +11,9 @@ from meshd.cli.clients.control import CONTROL_LIMITS, query_control_plane, resol
 from meshd.cli.graph.text import displayed_names
 from meshd.config.model.hosts import matches_workload_name
 from meshd.net.clients.service import Service
-from meshd.protocol.messages.operator import GraphNode, GraphResponse
-from meshd.text import first_names, similar_names
+from meshd.protocol.messages.health import ERROR, OK
+from meshd.protocol.messages.operator import GraphNode, GraphResponse, InstanceSummary
+from meshd.text import first_names, printable, similar_names
 
 LIMITS = attrs.evolve(CONTROL_LIMITS, answer=10.0, total=10.0)
 FALLBACK_HINT = "look at the requests of this machine's proxies with `meshd tap`"
@@ -46,7 +47,8 @@ def filter_graph(graph: GraphResponse, names: tuple[str, ...]) -> GraphResponse:
     selected = node_ids_by_name(graph, names)
     edges = tuple(edge for edge in graph.edges if {edge.source, edge.target} & selected)
     ends = selected.union(*({edge.source, edge.target} for edge in edges))
-    return attrs.evolve(graph, edges=edges, nodes=tuple(node for node in graph.nodes if node.id in ends))
+    nodes = tuple(node for node in graph.nodes if node.id in ends)
+    return attrs.evolve(graph, edges=edges, nodes=nodes, loads=tuple(load for load in graph.loads if load.id in ends))
 
 
 def node_ids_by_name(graph: GraphResponse, names: tuple[str, ...]) -> set[str]:
@@ -86,7 +88,7 @@ def no_calls_message(graph: GraphResponse, names: tuple[str, ...]) -> str:
     unknown = unknown_names(graph, names)
     if not unknown:
         names_text = f" from or to {', '.join(names)}" if names else ""
-        suffix = f"; {note}" if (note := absent_note(graph, names)) else ""
+        suffix = f"; {note}" if (note := instances_note(graph, names)) else ""
         return f"there were no requests{names_text} in the last {graph.seconds:.0f} s; new ones appear within a few seconds{suffix}"
     words = {word for node in graph.nodes for word in (node.name, node.service.partition(".")[0]) if word}
     similar = dict.fromkeys(each for name in unknown for each in similar_names(name, words))
@@ -94,15 +96,25 @@ def no_calls_message(graph: GraphResponse, names: tuple[str, ...]) -> str:
     return f"no workload or service named {', '.join(unknown)} had requests in the last {graph.seconds:.0f} s{hint}"
 
 
-def absent_note(graph: GraphResponse, names: tuple[str, ...] = ()) -> str:
-    """Which workloads report nothing now, because their proxies are not connected; "" if there is none."""
+def instance_problems(graph: GraphResponse, names: tuple[str, ...] = ()) -> list[InstanceSummary]:
+    """The summaries of the workloads whose instances do not all work, errors first."""
     selected = node_ids_by_name(graph, names) if names else {node.id for node in graph.nodes}
+    # A workload whose instances have all left has only the summary of its service.
+    summarized = {summary.name for summary in graph.summaries}
+    left = (node for node in graph.nodes if node.id in selected and node.id not in summarized)
+    shown = selected.union(node.service for node in left if node.id in graph.absent)
+    found = (summary for summary in graph.summaries if summary.name in shown and summary.level != OK)
+    return sorted(found, key=lambda summary: summary.level != ERROR)
+
+
+def instances_note(graph: GraphResponse, names: tuple[str, ...] = ()) -> str:
+    """Which workloads have instances that do not work; "" if there is none."""
     shown = displayed_names(graph.nodes)
-    absent = [shown[each] for each in graph.absent if each in selected]
-    if not absent:
-        return ""
-    verb = "is" if len(absent) == 1 else "are"
-    return f"{first_names(absent)} {verb} not connected now; `meshd proxy-status` shows why"
+    texts = [
+        f"{shown.get(summary.name) or printable(summary.name.partition('.')[0])}: {summary.text}"
+        for summary in instance_problems(graph, names)
+    ]
+    return f"{first_names(texts)}; `meshd proxy-status` shows why" if texts else ""
 
 
 def _has_name(node: GraphNode, name: str) -> bool:

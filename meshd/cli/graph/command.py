@@ -9,7 +9,6 @@ import typer
 
 from meshd.cli.options import parsers, shared
 from meshd.cli.output import emit_data, output_option, print_message, terminal_width
-from meshd.text import format_count
 
 if TYPE_CHECKING:
     from meshd.protocol.messages.operator import GraphResponse
@@ -17,8 +16,6 @@ if TYPE_CHECKING:
 
 DRAWING_FORMATS = ("dot", "mermaid")
 MAX_WINDOW = 3600.0
-WINDOW_TOLERANCE = 60.0
-"""Seconds by which a response may be shorter than requested, because the control plane stores whole minutes."""
 UNKNOWN_NAME = 1
 """The exit code for a name that matches no workload."""
 
@@ -70,8 +67,8 @@ def graph(
     if output in ("json", "yaml"):
         emit_data(output, attrs.asdict(subgraph))
     elif output == "table":
-        _print_graph(subgraph, since, no_calls_message(full_graph, selection))
-        print_absent_note(full_graph, selection)
+        _print_graph(subgraph, no_calls_message(full_graph, selection))
+        print_notes(full_graph, selection)
     else:
         print("\n".join((dot_lines if output == "dot" else mermaid_lines)(subgraph)))
     fail_for_unknown(full_graph, selection, explained=output == "table" and not subgraph.edges)
@@ -87,15 +84,16 @@ def fail_for_unknown(graph: GraphResponse, selection: tuple[str, ...], *, explai
         raise typer.Exit(UNKNOWN_NAME)
 
 
-def print_absent_note(graph: GraphResponse, selection: tuple[str, ...]) -> None:
-    """Say which workloads have old data, if there is any data."""
-    from meshd.cli.graph.client import absent_note, filter_graph
+def print_notes(graph: GraphResponse, selection: tuple[str, ...]) -> None:
+    """Say which calls are missing, and which instances do not work."""
+    from meshd.cli.graph.client import filter_graph, instances_note
 
-    if filter_graph(graph, selection).edges and (note := absent_note(graph, selection)):
-        print_message(note)
+    if filter_graph(graph, selection).edges:
+        for note in filter(None, (*graph.gaps, instances_note(graph, selection))):
+            print_message(note)
 
 
-def _print_graph(subgraph: GraphResponse, since: float, empty_message: str) -> None:
+def _print_graph(subgraph: GraphResponse, empty_message: str) -> None:
     from meshd.cli.graph.text import edge_table, sort_edges_by_call_order
 
     edges = sort_edges_by_call_order(subgraph.edges)
@@ -103,7 +101,3 @@ def _print_graph(subgraph: GraphResponse, since: float, empty_message: str) -> N
         print("\n".join(edge_table(subgraph, edges, terminal_width())))
     else:
         print_message(empty_message)
-    if edges and subgraph.seconds < since - WINDOW_TOLERANCE:
-        print_message(f"the control plane has data for the last {subgraph.seconds:.0f} s only")
-    if subgraph.left_out:
-        print_message(f"the graph is too large: {format_count(subgraph.left_out, 'edge is', 'edges are')} not shown")

@@ -10,10 +10,9 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 from meshd.cli.output import table
-from meshd.cli.top.load import Load
 from meshd.durations import describe_milliseconds
 from meshd.grouping import grouped
-from meshd.protocol.messages.operator import GraphEdge, GraphNode, GraphResponse
+from meshd.protocol.messages.operator import GraphEdge, GraphNode, GraphResponse, Load
 from meshd.text import printable
 
 

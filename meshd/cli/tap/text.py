@@ -6,18 +6,16 @@ All values may come from untrusted clients. Control characters are therefore mad
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime, tzinfo
-from typing import Any, Final
+from typing import Final
 
 import attrs
 
 from meshd.durations import describe_milliseconds
 from meshd.protocol.snapshot.names import SPECIAL, cluster_text
+from meshd.telemetry.calls.hops import Hop, Record
 from meshd.text import printable, wrap_text
-
-Record = Mapping[str, Any]
-"""A request in the form of ``telemetry/recorder/json.py``."""
 
 Zone = tzinfo | None
 """The time zone of the output. None is the zone of this machine, as in the console."""
@@ -31,24 +29,6 @@ _MIN_WIDTH: Final = 60
 _POLICY: Final = re.compile(r"ns\[([^\]]*)\]-policy\[([^\]]*)\]")
 TABLE_HEADER: Final = f"{'TIME':8} {'ID':{SHORT_ID_LENGTH}} {'PROXY':12} {'DIR':3} {'STATUS':7} {'MS':>5} REQUEST"
 _DIRECTIONS: Final = {"inbound": "in", "outbound": "out", "gateway": "gw"}
-
-
-@attrs.frozen
-class Hop:
-    """A proxy's record of a request."""
-
-    proxy: str
-    record: Record
-
-    @property
-    def started(self) -> float:
-        """Seconds since the epoch."""
-        return self.ended - float(self.record["duration_ms"]) / 1000
-
-    @property
-    def ended(self) -> float:
-        """Seconds since the epoch."""
-        return float(self.record["ended"])
 
 
 @attrs.frozen

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from typing import TYPE_CHECKING, Annotated
 
-from meshd.cli.graph.command import NamesArgument, SinceOption, fail_for_unknown, print_absent_note
+from meshd.cli.graph.command import NamesArgument, SinceOption, fail_for_unknown, print_notes
 from meshd.cli.options import parsers, shared
 from meshd.cli.output import OutputOption, emit_data, print_message, terminal_width
 
@@ -60,6 +60,6 @@ def _print_once(graph: GraphResponse, ranking: Ranking) -> None:
 
     if ranking.edges:
         print("\n".join(page_lines(graph, ranking, terminal_width())))
-        print_absent_note(graph, ranking.names)
+        print_notes(graph, ranking.names)
     else:
         print_message(no_calls_message(graph, ranking.names))

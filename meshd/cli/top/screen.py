@@ -10,6 +10,7 @@ import sys
 import termios
 import time
 import tty
+from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
@@ -20,14 +21,14 @@ import trio
 
 from meshd import streams
 from meshd.cli.clients.runner import open_client
-from meshd.cli.graph.client import filter_graph, graph_query, no_calls_message, node_ids_by_name
+from meshd.cli.graph.client import filter_graph, graph_query, instance_problems, no_calls_message, node_ids_by_name
 from meshd.cli.graph.text import TCP_WAIT_NOTE, edge_table, format_rate, format_share, load_table
-from meshd.cli.top.load import ORDERS, Load, workload_loads
+from meshd.cli.top.load import ORDERS
 from meshd.errors import MeshdError
 from meshd.net.clients.http import ServiceClient
 from meshd.net.clients.service import Service
-from meshd.protocol.messages.operator import GraphEdge, GraphResponse
-from meshd.text import printable
+from meshd.protocol.messages.operator import GraphEdge, GraphResponse, Load
+from meshd.text import format_count, printable
 
 ORDER_KEYS = {order[0]: order for order in ORDERS}
 """The first letter of an order is its key."""
@@ -46,8 +47,7 @@ class Ranking:
     def of(cls, graph: GraphResponse, names: tuple[str, ...], order: str) -> Ranking:
         """``names``: see ``filter_graph``; ``order``: one of ``ORDERS``."""
         sort_key, selected = ORDERS[order], node_ids_by_name(graph, names)
-        # Computed from all edges. Otherwise the time of called services would count as a workload's own time.
-        busy = [load for load in workload_loads(graph) if load.rate and (load.id in selected or not names)]
+        busy = [load for load in graph.loads if load.rate and (load.id in selected or not names)]
         busy.sort(key=sort_key, reverse=True)
         edges = sorted((edge for edge in filter_graph(graph, names).edges if edge.rate), key=sort_key, reverse=True)
         return cls(tuple(busy), tuple(edges), names)
@@ -78,12 +78,13 @@ def header_lines(graph: GraphResponse, order: str, time_text: str, problem: str)
     refused = sum(edge.rate * edge.refused for edge in graph.edges) / total if total else 0.0
     refusals = f", {format_share(refused)} refused" if refused else ""
     keys = "  ".join(f"{key}: {name}" for key, name in ORDER_KEYS.items() if name != order)
-    absent = f", {len(graph.absent)} not connected" if graph.absent else ""
+    states = Counter(summary.text for summary in instance_problems(graph))
+    problems = "".join(f"; {text}: {format_count(count, 'workload')}" for text, count in states.items())
     traffic = f"{format_rate(total)} requests/s, {format_share(failed) if failed else 'none'} failed{refusals},"
     return [
-        f"{time_text}  {traffic if total else 'no requests'} in the last {graph.seconds:.0f} s{absent}",
+        f"{time_text}  {traffic if total else 'no requests'} in the last {graph.seconds:.0f} s{problems}",
         problem or f"sorted by {order}  {keys}  q: quit",
-        "",
+        "; ".join(graph.gaps),
     ]
 
 
@@ -95,6 +96,7 @@ def ranking_json(graph: GraphResponse, ranking: Ranking) -> dict[str, Any]:
         "seconds": graph.seconds,
         "workloads": [attrs.asdict(load) for load in ranking.loads],
         "edges": edges,
+        "gaps": list(graph.gaps),
     }
 
 

@@ -15,7 +15,7 @@ from meshd.cli.output import OutputOption, emit_data, print_message
 from meshd.unknown import UnknownResult
 
 if TYPE_CHECKING:
-    from meshd.cli.tap.text import Hop
+    from meshd.telemetry.calls.hops import Hop
 
 HEXADECIMAL = re.compile(r"[0-9A-Fa-f-]+")
 TRACEPARENT = re.compile(r"[0-9a-f]{2}-([0-9a-f]{32})-[0-9a-f]{16}-[0-9a-f]{2}")

@@ -14,13 +14,13 @@ from meshd.app.process.runtime import open_dependencies
 from meshd.cli.clients.control import query_control_plane, resolve_control_plane
 from meshd.cli.clients.meshes import hot_restart_directory
 from meshd.cli.clients.proxy import AdminEndpoint, client_of, fetch_from_proxies, find_proxies
-from meshd.cli.tap.text import Hop, sort_hops
+from meshd.cli.tap.text import sort_hops
 from meshd.cli.tap.watch import Notify, report_hanging
-from meshd.cli.why.conclusion import has_gap
 from meshd.errors import UNREACHABLE, WRONG_USAGE, ConfigError, StartError
 from meshd.grouping import grouped
 from meshd.net.clients.http import ServiceClient
 from meshd.protocol.messages.recorder import NotRecording, RecallRequest, RecallResponse
+from meshd.telemetry.calls.hops import Hop, has_gap
 from meshd.telemetry.recorder.json import MAX_RESPONSE_RECORDS
 from meshd.text import first_names, format_count
 from meshd.unknown import Unknown, UnknownResult

@@ -49,7 +49,11 @@ class ServiceActivity:
 
     def window(self, seconds: float) -> Window:
         """Return the last seconds for which all reports have arrived."""
-        return complete_window(self._wall_clock(), seconds, self.lateness, self._started)
+        return complete_window(self._wall_clock(), seconds, self.lateness, self._started, self._reports.first_call)
+
+    def is_partial(self, seconds: float) -> bool:
+        """Whether the control plane started within the last seconds."""
+        return self.window(seconds).seconds < complete_window(self._wall_clock(), seconds, self.lateness, 0.0).seconds
 
     def by_service(self) -> Mapping[str, Sequence[Instance]]:
         """Return the instances that have reported within the last hour, under the name for which their calls count."""
@@ -74,16 +78,16 @@ class ServiceActivity:
         own = (each for each in self._inventory.all() if each.is_present and each.namespace == namespace)
         return [each for each in own if name in (each.id.name, each.proxy and each.proxy.name)]
 
-    def rows(self, instances: Iterable[Instance]) -> tuple[InstanceTraffic, ...]:
-        """Return the state and the last minute of each instance, the faulty ones first."""
-        window = self.window(MINUTE)
+    def rows(self, instances: Iterable[Instance], seconds: float = MINUTE) -> tuple[InstanceTraffic, ...]:
+        """Return the state and the last seconds of each instance, the faulty ones first."""
+        window = self.window(seconds)
         rows = (instance_row(instance, self.served.get(instance.proxy), window) for instance in instances)
         return tuple(sorted(rows, key=lambda row: (not row.faulty, -row.errors, row.name)))
 
-    def rows_of(self, name: str) -> tuple[InstanceTraffic, ...]:
+    def rows_of(self, name: str, seconds: float = MINUTE) -> tuple[InstanceTraffic, ...]:
         """Return the rows of a service or workload. An instance that has left has one while it has recent calls."""
-        left = self.rows(instance for instance in self.by_service().get(name, ()) if not instance.is_present)
-        return (*self.rows(self.instances(name)), *(row for row in left if row.rate))
+        left = (instance for instance in self.by_service().get(name, ()) if not instance.is_present)
+        return (*self.rows(self.instances(name), seconds), *(row for row in self.rows(left, seconds) if row.rate))
 
     def without_proxies(self, known: Collection[GraphNode]) -> Iterator[GraphNode]:
         """Yield the services that the graph lacks, because none of their instances has a proxy."""

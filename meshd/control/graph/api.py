@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import heapq
+import json
 import logging
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Final
 from urllib.parse import parse_qsl
 
@@ -15,16 +17,27 @@ from meshd.control.api.proxy.handlers import ProxyApi
 from meshd.control.api.requests import Request, Response, Routes, uncached_response
 from meshd.control.graph.activity import ServiceActivity
 from meshd.control.graph.builder import (
+    HOUR,
     MINUTE,
-    UNKNOWN_HOSTS,
+    REQUESTS,
     CallReports,
     ReportedGraphEdge,
     Window,
     build_graph_edges,
-    edge_history,
-    edge_traffic,
+    service_of,
 )
 from meshd.control.graph.calls import RecordedCallsApi
+from meshd.control.graph.figures import (
+    LastHour,
+    Measured,
+    edge_traffic,
+    had_traffic,
+    loads,
+    measure,
+    minutes_of,
+    request_counters,
+    service_calls,
+)
 from meshd.control.graph.routes import RouteTable, route_table, undelivered_requests
 from meshd.control.peers.messages import GraphReport
 from meshd.control.registry.proxies import Nodes
@@ -33,6 +46,7 @@ from meshd.errors import ConfigError
 from meshd.protocol.messages.graph import Signals
 from meshd.protocol.messages.operator import GraphEdge, GraphNode, GraphResponse
 from meshd.protocol.messages.proxy import read, write
+from meshd.text import format_count
 
 log = logging.getLogger(__name__)
 
@@ -53,7 +67,11 @@ class GraphQuery:
     seconds: float = 60.0
     history: bool = False
     routes: str = ""
-    """The host of a service, or the ID of a gateway, whose routes, instances and events are wanted."""
+    """The name of a service, or the ID of a gateway, whose routes, instances and events are wanted."""
+    services: bool = False
+    """Whether the figures of services are wanted. With ``routes``, the response has only those of that service."""
+    caller: str = ""
+    """With both: the service whose calls the last hour has; "" for all callers."""
 
     @classmethod
     def read(cls, query: str) -> GraphQuery:
@@ -63,22 +81,43 @@ class GraphQuery:
             ConfigError: the query is invalid.
         """
         parameters = dict(parse_qsl(query, keep_blank_values=True))
-        if unknown := set(parameters) - {"seconds", "history", "routes"}:
-            raise ConfigError(f"unknown parameter {min(unknown)[:80]!r}: expected seconds, history or routes")
-        seconds, history = parameters.get("seconds", "60"), parameters.get("history", "0")
+        if unknown := set(parameters) - set(attrs.fields_dict(cls)):
+            raise ConfigError(f"unknown parameter {min(unknown)[:80]!r}: expected {', '.join(attrs.fields_dict(cls))}")
+        seconds = parameters.get("seconds", "60")
         if re.fullmatch(r"[0-9]{1,4}(\.[0-9]{1,6})?", seconds) is None or not 1 <= float(seconds) <= MAX_WINDOW:
             raise ConfigError(f"seconds: expected a number from 1 to {MAX_WINDOW}, found {seconds[:80]!r}")
-        if history not in ("0", "1"):
-            raise ConfigError(f"history: expected 0 or 1, found {history[:80]!r}")
-        routes = parameters.get("routes", "")
-        if routes and float(seconds) > MINUTE:
-            raise ConfigError(f"routes: only the last minute is kept; set seconds to at most {MINUTE}")
-        return cls(float(seconds), history == "1", routes)
+        for name in ("history", "services"):
+            if (value := parameters.get(name, "0")) not in ("0", "1"):
+                raise ConfigError(f"{name}: expected 0 or 1, found {value[:80]!r}")
+        return cls(
+            float(seconds),
+            history=parameters.get("history") == "1",
+            routes=parameters.get("routes", ""),
+            services=parameters.get("services") == "1",
+            caller=parameters.get("caller", ""),
+        )
 
 
-async def _checkpoint(number: int, edge: GraphEdge) -> None:
-    if edge.minutes or number % EDGES_PER_CHECKPOINT == EDGES_PER_CHECKPOINT - 1:
+def matching_services(name: str, nodes: Collection[GraphNode]) -> list[str]:
+    """Return the services and gateways that a name means. A host may be shortened, and a workload means its service."""
+    if any(service_of(node) == name for node in nodes):
+        return [name]
+    by_host = {node.service for node in nodes if node.service.startswith(f"{name}.")}
+    return sorted(by_host or {service_of(node) for node in nodes if name in (node.id, node.name)})
+
+
+async def _checkpoint(number: int) -> None:
+    if number % EDGES_PER_CHECKPOINT == 0:
         await trio.lowlevel.checkpoint()
+
+
+async def _write_list(items: Iterable[object]) -> bytes:
+    """Write each item separately, so that a large graph does not block the event loop."""
+    pieces = []
+    for item in items:
+        pieces.append(write(item))
+        await _checkpoint(len(pieces))
+    return b"[%b]" % b",".join(pieces)
 
 
 @attrs.define(eq=False, repr=False)
@@ -124,13 +163,10 @@ class ServiceGraphApi:
         nodes = self._registered()
         connected = self._connected()
         absent = sorted(set(nodes) - connected)
-        pieces = []
-        edges = await self._edges(nodes, window, graph_query)
-        for each, edge in edges:
-            nodes |= {each.source.id: each.source, each.target.id: each.target}
-            # Write each edge separately, so that a large graph does not block the event loop.
-            pieces.append(write(edge))
-            await _checkpoint(len(pieces), edge)
+        parts = await self._measure(
+            build_graph_edges(self._reports.accounts, self._reports.nodes | nodes), window, graph_query
+        )
+        nodes |= {node.id: node for edge, _ in parts for node in (edge.source, edge.target)}
         nodes |= {node.id: node for node in self._activity.without_proxies(nodes.values())}
         reporting = self._reports.count_reporting(keys, now - max(graph_query.seconds, MINUTE))
         graph = GraphResponse(
@@ -142,37 +178,93 @@ class ServiceGraphApi:
             connected=len(connected),
             absent=tuple(absent),
             summaries=tuple(self._activity.summaries(nodes.values())),
+            gaps=self._gaps(graph_query.seconds, window, now),
         )
-        body = write(graph)[:-1] + b',"edges":[%b]' % b",".join(pieces)
+        members = {}
         if graph_query.routes:
-            body += b',"routes":%b' % write(self._route_table(graph_query.routes, [each for each, _ in edges], window))
-            body += b',"instances":[%b]' % b",".join(map(write, self._activity.rows_of(graph_query.routes)))
-            body += b',"events":[%b]' % b",".join(map(write, self._activity.events(graph_query.routes)))
-        return uncached_response(body + b"}")
+            matches = matching_services(graph_query.routes, nodes.values())
+            members["matches"] = json.dumps(matches).encode()
+            graph_query = attrs.evolve(graph_query, routes=matches[0] if len(matches) == 1 else graph_query.routes)
+            members |= await self._details(graph_query, [edge for edge, _ in parts])
+        if graph_query.services:
+            members |= await self._service_figures(parts, window, graph_query)
+        else:
+            members["edges"] = await self._write_edges(parts, window, history=graph_query.history)
+            members["loads"] = await _write_list(loads(parts, window.seconds))
+        more = b"".join(b',"%b":%b' % (name.encode(), value) for name, value in members.items())
+        return uncached_response(write(graph)[:-1] + more + b"}")
+
+    def _gaps(self, seconds: float, window: Window, now: float) -> tuple[str, ...]:
+        gaps = []
+        if self._activity.is_partial(seconds):
+            gaps.append(f"the control plane has data for the last {window.seconds:.0f} s only")
+        if left_out := self._reports.left_out(now):
+            gaps.append(f"the graph is too large: {format_count(left_out, 'edge is', 'edges are')} not shown")
+        return tuple(gaps)
+
+    async def _measure(
+        self, edges: Iterable[ReportedGraphEdge], window: Window, graph_query: GraphQuery
+    ) -> list[Measured]:
+        """Return the edges with traffic in the window, or within the last hour if the history is requested."""
+        parts, hour = [], self._activity.window(HOUR)
+        for number, edge in enumerate(edges, 1):
+            part = measure(edge, window)
+            if part.has_traffic or (graph_query.history and had_traffic(edge, hour)):
+                parts.append(part)
+            await _checkpoint(number)
+        return parts
+
+    async def _write_edges(self, parts: Sequence[Measured], window: Window, *, history: bool) -> bytes:
+        minutes = {}
+        if history:
+            now, hour = self._wall_clock(), self._activity.window(HOUR)
+            for edge, _ in heapq.nlargest(MAX_EDGE_HISTORIES, parts, key=lambda part: part.counters.get(REQUESTS, 0)):
+                minutes[edge] = tuple(minutes_of((edge,), now, hour))
+                await trio.lowlevel.checkpoint()
+
+        def figures(part: Measured) -> GraphEdge:
+            edge = edge_traffic(part, window.seconds)
+            return attrs.evolve(edge, minutes=minutes.get(part.edge, ())) if minutes else edge
+
+        return await _write_list(map(figures, parts))
+
+    async def _service_figures(
+        self, parts: Sequence[Measured], window: Window, graph_query: GraphQuery
+    ) -> dict[str, bytes]:
+        """Return the members of the response about all services, or about that of ``routes``."""
+        members, target, seconds = {}, graph_query.routes, window.seconds
+        if target:
+            parts = [part for part in parts if target in (service_of(part.edge.source), service_of(part.edge.target))]
+            incoming = [part for part in parts if service_of(part.edge.target) == target]
+            charted = [edge for edge, _ in incoming if graph_query.caller in ("", service_of(edge.source))]
+            minutes = []
+            for minute in minutes_of(charted, self._wall_clock(), self._activity.window(HOUR)):
+                minutes.append(minute)
+                await trio.lowlevel.checkpoint()
+            members["hour"] = write(LastHour.of(minutes))
+            members["edges"] = await self._write_edges(incoming, window, history=False)
+        # The other ends of one service's calls have further calls.
+        ends = (node for edge, _ in parts for node in (edge.source, edge.target))
+        complete = {node.id for node in ends if target in ("", service_of(node))}
+        services = (load for load in loads(parts, seconds, by_service=True) if target in ("", load.id))
+        members["services"] = await _write_list(services)
+        members["loads"] = await _write_list(load for load in loads(parts, seconds) if load.id in complete)
+        members["calls"] = await _write_list(service_calls(parts, seconds))
+        return members
+
+    async def _details(self, graph_query: GraphQuery, edges: Sequence[ReportedGraphEdge]) -> dict[str, bytes]:
+        """Return the members of the response for ``routes``."""
+        target = graph_query.routes
+        return {
+            "routes": write(self._route_table(target, edges, self._activity.window(min(graph_query.seconds, MINUTE)))),
+            "instances": await _write_list(self._activity.rows_of(target, graph_query.seconds)),
+            "events": await _write_list(self._activity.events(target)),
+        }
 
     def _route_table(self, target: str, edges: Sequence[ReportedGraphEdge], window: Window) -> RouteTable:
         undelivered = undelivered_requests(edges, target, window, callers_report=self._calls.callers_report(target))
-        return route_table(self._calls.route_reports.within(target, window), undelivered, window.seconds)
-
-    async def _edges(
-        self, nodes: Mapping[str, GraphNode], window: Window, graph_query: GraphQuery
-    ) -> Sequence[tuple[ReportedGraphEdge, GraphEdge]]:
-        """Return the edges with traffic in the window, or within the last hour if the history is requested."""
-        edges = []
-        for number, each in enumerate(build_graph_edges(self._reports.accounts, {**self._reports.nodes, **nodes})):
-            edge = edge_traffic(each, window)
-            # The waits for several unknown hosts have an edge without any calls.
-            has_history = graph_query.history and not (each.target == UNKNOWN_HOSTS and edge.tls_unknown)
-            if edge.rate or edge.bytes_rate or edge.open_connections or has_history:
-                edges.append((each, edge))
-            await _checkpoint(number, edge)
-        if graph_query.history:
-            busiest = sorted(range(len(edges)), key=lambda index: edges[index][1].rate, reverse=True)
-            for number, index in enumerate(busiest[:MAX_EDGE_HISTORIES]):
-                each, edge = edges[index]
-                edges[index] = each, attrs.evolve(edge, minutes=tuple(edge_history(each)))
-                await _checkpoint(number, edges[index][1])
-        return edges
+        total = request_counters([measure(edge, window) for edge in edges if service_of(edge.target) == target])
+        return route_table(self._calls.route_reports.within(target, window), undelivered, window.seconds, total)
 
     def _members(self) -> list[Node]:
         """An intercept is on the map only while it makes calls."""

@@ -8,6 +8,9 @@ failed. The caller's report is used for calls that did not reach the server, for
 without reports: those outside the mesh. It is also used if it has more errors, because a
 server that hangs or crashes reports none. The accounts of the callers alone show each version as they saw it.
 
+Without mutual TLS, a server cannot identify its callers. Their own reports then count, and ``AnonymousCalls`` subtracts
+them from the server's.
+
 The reports of proxies are stored by minute for an hour, and by slots of some seconds for the last two minutes, so
 that present rates are exact. Times are seconds since the epoch. A minute or slot is identified by its number since
 then.
@@ -44,7 +47,7 @@ from meshd.protocol.messages.graph import (
     Starts,
     TrafficRow,
 )
-from meshd.protocol.messages.operator import GraphEdge, GraphNode, Minute
+from meshd.protocol.messages.operator import GraphNode
 from meshd.protocol.snapshot.names import BLACK_HOLE, PASSTHROUGH
 
 REQUESTS: Final = 0
@@ -94,6 +97,10 @@ MINUTE: Final = 60
 SLOTS: Final = 28
 """The number of stored slots: one minute, and the time of late reports."""
 MINUTES: Final = 60
+_STORED_MINUTES: Final = MINUTES + 3
+"""An hour, the present minute, and the time of late reports."""
+COMPARED_MINUTES: Final = 10
+"""The shortest time in which the plaintext calls of both ends are compared. A longer one finds rarer strangers."""
 MIN_REPORT_INTERVAL: Final = 5.0
 MAX_REPORT_INTERVAL: Final = 60.0
 MAX_REPORTS_PER_SECOND: Final = 100
@@ -250,29 +257,33 @@ class Window:
     slots: range
     """The slots after these minutes."""
     seconds: float
+    late: float = 0.0
+    """The longest delay of a report."""
+    whole: Window | None = None
+    """For a minute that may be incomplete: the longer time of which it is a part."""
 
 
-def complete_window(now: float, seconds: float, late: float, started: float) -> Window:
+def complete_window(now: float, seconds: float, late: float, started: float, first_call: float = math.inf) -> Window:
     """Return the last ``seconds`` for which all reports have arrived.
 
     Args:
         now: The time.
         seconds: The requested length. If it is more than a minute, the result may differ by half a minute.
         late: The longest delay of a report.
-        started: The start of complete reports: when the control plane started.
+        started: When the control plane started. The slot or minute of this moment is the first one.
+        first_call: See ``CallReports``. The first slot or minute then has calls from before the start.
     """
     end = int((now - late) // SLOT)
-    first = math.ceil(started / SLOT)
-    if seconds <= MINUTE:
-        slots = range(max(end - math.ceil(seconds / SLOT), first), end)
-        return Window(range(0), slots, float(max(len(slots), 1) * SLOT))
     last = end * SLOT // MINUTE
-    slots = range(max(last * MINUTE // SLOT, first), end)
-    wanted = round((seconds - len(slots) * SLOT) / MINUTE)
-    minutes = range(max(last - wanted, math.ceil(started / MINUTE)), last)
-    if not minutes:
-        return complete_window(now, MINUTE, late, started)
-    return Window(minutes, slots, float(len(minutes) * MINUTE + len(slots) * SLOT))
+    wanted = round((seconds - end * SLOT % MINUTE) / MINUTE) if seconds > MINUTE else 0
+    minutes = range(max(last - wanted, int(started // MINUTE)), last)
+    if minutes:
+        begin, slots = minutes.start * MINUTE, range(last * MINUTE // SLOT, end)
+    else:
+        slots = range(max(end - math.ceil(min(seconds, MINUTE) / SLOT), int(started // SLOT)), end)
+        begin = slots.start * SLOT
+    covered = end * SLOT - max(begin, min(started, first_call))
+    return Window(minutes or range(0), slots, max(1.0, float(round(covered))), late)
 
 
 def overlapping_intervals(begin: float, end: float, length: int) -> Iterator[tuple[int, float, float]]:
@@ -390,7 +401,7 @@ class CounterSeries:
 class TrafficHistory:
     """Counters by minute for an hour, and by slot for the last two minutes."""
 
-    minutes: CounterSeries = attrs.field(factory=lambda: CounterSeries(MINUTE, MINUTES), init=False)
+    minutes: CounterSeries = attrs.field(factory=lambda: CounterSeries(MINUTE, _STORED_MINUTES), init=False)
     slots: CounterSeries = attrs.field(factory=lambda: CounterSeries(SLOT, SLOTS), init=False)
     is_empty: bool = attrs.field(default=True, init=False)
     has_good_calls: bool = attrs.field(default=False, init=False)
@@ -446,20 +457,34 @@ class Account:
     last: float = 0.0
     """The time of the last report."""
     history: TrafficHistory = attrs.field(factory=TrafficHistory, init=False)
+    has_plaintext: bool = attrs.field(default=False, init=False)
+    """Whether any call was sent without mutual TLS."""
+    has_retries: bool = attrs.field(default=False, init=False)
 
     def add(self, counters: Counters, begin: float, end: float) -> None:
         """Add the traffic between two moments."""
         self.last = end
+        self.has_plaintext |= self._plaintext_share(counters) > 0
+        self.has_retries |= RETRIES in counters
         self.history.add(counters, begin, end)
 
     def within(self, window: Window) -> Counters:
         """Return the traffic within a window."""
         return self.history.within(window)
 
-    def minutes(self) -> Iterator[tuple[int, Counters]]:
-        """Yield the traffic of each stored minute."""
-        minutes = self.history.minutes
-        return ((number, minutes.of(number)) for number in minutes)
+    def split(self, window: Window) -> tuple[Counters, Counters]:
+        """Return the traffic within a window with mutual TLS, and without it."""
+        counters = self.within(window)
+        share = self._plaintext_share(counters)
+        secure, plaintext = slice_counters(counters, share, 1.0), slice_counters(counters, 0.0, share)
+        if plaintext.pop(SECURE, 0):
+            secure[SECURE] = counters[SECURE]
+        return secure, plaintext
+
+    def _plaintext_share(self, counters: Counters) -> float:
+        # An open connection counts as a request only once.
+        known = counters if ARRIVED in counters else self.protection
+        return 1 - min(1.0, known.get(SECURE, 0) / known.get(ARRIVED, 1))
 
 
 class Report(NamedTuple):
@@ -487,6 +512,8 @@ class CallReports:
         self._reported_at: dict[object, float] = {}
         self._left_out: dict[CallReportKey, float] = {}
         self._due = 0.0
+        self.first_call = math.inf
+        """The earliest time with calls. It is before the start of the control plane if proxies have kept reports."""
         self.listeners: list[Callable[[Signals, float, object], None]] = []
         """They get each report with its time and its proxy."""
         self.readers: list[Callable[[Report], None]] = []
@@ -516,6 +543,8 @@ class CallReports:
             self._reported_at[key] = now
         self._add_reporter(reporter, signals)
         begin = now - min(signals.seconds, HOUR)
+        if signals.seen:
+            self.first_call = min(self.first_call, begin)
         rows = [(row, counters_of(row, now - begin)) for row in signals.seen]
         # The calls with other outcomes have ended, so ``seen`` has them. No server reports a hanging one.
         hanging = [each for each in signals.outcomes if _is_hanging_traffic(each)]
@@ -610,11 +639,81 @@ def _is_hanging_traffic(row: OutcomeRow) -> bool:
     return row.outcome == outcomes.HANGING and not row.route.endswith(outcomes.PROBED)
 
 
+_EdgeKey = tuple[GraphNode, GraphNode, str]
+"""The source, the target and the protocol."""
 EdgeReports = Iterable[tuple[str, Counters]]
 """The reports about an edge, each with its direction."""
 
 
-@attrs.frozen
+_UNMATCHED: Final = "unmatched"
+"""The direction of calls that are not in the server's account of their edge."""
+
+
+@attrs.define(eq=False)
+class AnonymousCalls:
+    """The calls whose callers a workload could not identify, and the plaintext calls that proxies have sent to it.
+
+    A caller reports only the last attempt of a request, and the server each one. So what the callers have not reported
+    are their retries, or calls of strangers.
+    """
+
+    received: Sequence[Account]
+    sent: Sequence[Account]
+    retrying: Sequence[Account]
+    """The accounts with retries to any workload of its service, because a retry prefers another instance."""
+    _strangers: dict[Window, bool] = attrs.field(factory=dict, init=False)
+    _split: dict[Window, dict[str, Counters]] = attrs.field(factory=dict, init=False)
+
+    def of(self, caller: str, window: Window) -> Counters:
+        """Return the calls that a caller has not reported. ``caller``: its ID, or that of ``UNKNOWN_CALLERS``."""
+        if window not in self._split:
+            self._split[window] = self._by_caller(window)
+        return self._split[window].get(caller, {})
+
+    def _by_caller(self, window: Window) -> dict[str, Counters]:
+        rest = self._unreported(window, window)
+        retries = self._retries(window)
+        whole = max(rest.get(REQUESTS, 0), retries.total(), 1)
+        parts, done = {}, 0
+        for caller, count in retries.items():
+            parts[caller] = slice_counters(rest, done / whole, (done + count) / whole)
+            done += count
+        if rest and done < whole and self._has_strangers(window.whole or window):
+            parts[UNKNOWN_CALLERS.id] = slice_counters(rest, done / whole, 1.0)
+        return parts
+
+    def _retries(self, window: Window) -> Counter[str]:
+        retries: Counter[str] = Counter()
+        for account in self.retrying:
+            retries[account.key.source] += account.split(window)[1].get(RETRIES, 0)
+        return +retries
+
+    def _unreported(self, received_in: Window, sent_in: Window) -> Counters:
+        rest: Counters = {}
+        for account in self.received:
+            add_counters(rest, account.within(received_in))
+        for account in self.sent:
+            add_counters(rest, {counter: -count for counter, count in account.split(sent_in)[1].items()})
+        rest = {counter: count for counter, count in rest.items() if count > 0}
+        # The two ends measure different durations and sizes, so these can remain without any call.
+        return rest if REQUESTS in rest or OPEN in rest else {}
+
+    def _has_strangers(self, window: Window) -> bool:
+        if window not in self._strangers:
+            self._strangers[window] = self._has_excess(window)
+        return self._strangers[window]
+
+    def _has_excess(self, window: Window) -> bool:
+        """The two ends report at different moments, so only an excess over a longer time of the callers is proof."""
+        end = window.slots.stop * SLOT if window.slots else window.minutes.stop * MINUTE
+        seconds = max(window.seconds, COMPARED_MINUTES * MINUTE)
+        received_in = complete_window(end, seconds, window.late, 0.0)
+        sent_in = Window(range(received_in.minutes.start - 1, int((end + window.late) // MINUTE) + 2), range(0), 0.0)
+        rest = self._unreported(received_in, sent_in)
+        return rest.get(REQUESTS, 0) > self._retries(sent_in).total() or rest.get(OPEN, 0) > seconds / 2
+
+
+@attrs.frozen(eq=False)
 class ReportedGraphEdge:
     """An edge with its accounts."""
 
@@ -622,10 +721,25 @@ class ReportedGraphEdge:
     target: GraphNode
     protocol: str
     accounts: tuple[Account, ...]
+    anonymous: AnonymousCalls | None = None
+    """Those of the target, if proxies have called it without mutual TLS."""
 
     def within(self, window: Window) -> Counters:
         """Return the traffic within a window, with each call counted once."""
-        return merge_edge_counters((account.key.way, account.within(window)) for account in self.accounts)
+        return merge_edge_counters(self._reports(window))
+
+    def _reports(self, window: Window) -> EdgeReports:
+        if self.anonymous is not None:
+            yield _UNMATCHED, self.anonymous.of(self.source.id, window)
+        for account in self.accounts:
+            if self.anonymous is not None and _is_sent_in_plaintext(account):
+                yield from zip((account.key.way, _UNMATCHED), account.split(window), strict=True)
+            elif self.anonymous is None or self.source is not UNKNOWN_CALLERS:
+                yield account.key.way, account.within(window)
+
+
+def _is_sent_in_plaintext(account: Account) -> bool:
+    return account.has_plaintext and account.key.way in (CLIENT, HELD)
 
 
 def merge_edge_counters(reports: EdgeReports) -> Counters:
@@ -655,7 +769,7 @@ def build_graph_edges(accounts: Iterable[Account], nodes: Mapping[str, GraphNode
     """
     accounts = tuple(accounts)
     find = _workload_finder(nodes)
-    edges: dict[tuple[GraphNode, GraphNode, str], list[Account]] = {}
+    edges: dict[_EdgeKey, list[Account]] = {}
     called = {account.key.target for account in accounts if account.key.way != SERVER}
     clients = _tcp_callers(accounts)
     for account in accounts:
@@ -668,8 +782,39 @@ def build_graph_edges(accounts: Iterable[Account], nodes: Mapping[str, GraphNode
         if source.kind == "gateway" and source.id not in called and key.way != SERVER:
             # Only the gateway itself reports its callers.
             edges.setdefault((UNKNOWN_CALLERS, source, key.protocol), []).append(account)
+    anonymous = _anonymous_calls(edges)
+    for (target, protocol), calls in anonymous.items():
+        for account in calls.retrying:
+            # All requests to a failing workload may have ended at another one.
+            edges.setdefault((nodes[account.key.source], target, protocol), [])
     ordered = sorted(edges.items(), key=lambda each: (each[0][0].id, each[0][1].id, each[0][2]))
-    return tuple(ReportedGraphEdge(*edge, tuple(members)) for edge, members in ordered)
+    return tuple(ReportedGraphEdge(*edge, tuple(members), anonymous.get(edge[1:])) for edge, members in ordered)
+
+
+def _anonymous_calls(edges: Mapping[_EdgeKey, Sequence[Account]]) -> dict[tuple[GraphNode, str], AnonymousCalls]:
+    """Return them by workload and protocol, if proxies may have sent some of them."""
+    plaintext = [
+        (target, protocol, account)
+        for (source, target, protocol), accounts in edges.items()
+        for account in accounts
+        if _is_sent_in_plaintext(account) and source is not UNKNOWN_CALLERS
+    ]
+    sent = grouped(((target, protocol), account) for target, protocol, account in plaintext)
+    retrying = grouped(
+        ((service_of(target), protocol), account) for target, protocol, account in plaintext if account.has_retries
+    )
+    found = {}
+    for (source, target, protocol), accounts in edges.items():
+        if source is UNKNOWN_CALLERS and target.kind != "gateway":
+            callers = (sent.get((target, protocol), ()), retrying.get((service_of(target), protocol), ()))
+            if any(callers):
+                found[target, protocol] = AnonymousCalls(accounts, *callers)
+    return found
+
+
+def service_of(node: GraphNode) -> str:
+    """Return the name under which the calls of a workload count."""
+    return node.service or node.id
 
 
 def _tcp_callers(accounts: Iterable[Account]) -> Mapping[tuple[str, str], set[str]]:
@@ -709,77 +854,3 @@ def _workload_finder(nodes: Mapping[str, GraphNode]) -> Callable[[str, str], Gra
         return GraphNode(name, name, namespace, "service" if workloads or host else "outside", service, version)
 
     return find
-
-
-def _protection(each: ReportedGraphEdge, counters: Mapping[int, int]) -> tuple[float, float] | None:
-    """Return the shares of the calls with mutual TLS and with other TLS, None if there is no data."""
-    if each.source is UNKNOWN_CALLERS and all(account.key.way != SERVER for account in each.accounts):
-        # The accounts are about the calls that a gateway made for its clients.
-        tls, plaintext = counters.get(CLIENT_TLS, 0), counters.get(CLIENT_PLAINTEXT, 0)
-        return (0.0, tls / (tls + plaintext)) if tls or plaintext else None
-    if arrived := counters.get(ARRIVED, 0):
-        mutual = min(arrived, counters.get(SECURE, 0))
-        return mutual / arrived, min(arrived - mutual, counters.get(TLS, 0)) / arrived
-    return None
-
-
-def _last_protection(each: ReportedGraphEdge) -> tuple[float, float] | None:
-    """Return the same for the last calls: of a long-lived connection, or of a caller that reaches no server now."""
-    last: Counters = {}
-    for account in each.accounts:
-        add_counters(last, account.protection)
-    return _protection(each, last)
-
-
-def edge_traffic(each: ReportedGraphEdge, window: Window) -> GraphEdge:
-    """Return the traffic of an edge within a window."""
-    counters, seconds = each.within(window), window.seconds
-    requests = counters.get(REQUESTS, 0)
-    protection = _protection(each, counters) or _last_protection(each)
-    mutual_tls, tls = protection or (0.0, 0.0)
-    durations, waits = _durations_and_waits(each, counters)
-    return GraphEdge(
-        source=each.source.id,
-        target=each.target.id,
-        protocol=each.protocol,
-        rate=requests / seconds,
-        errors=min(1.0, counters.get(ERRORS, 0) / requests) if requests else 0.0,
-        p50_ms=round(duration_quantile(durations, 0.5), 3),
-        p90_ms=round(duration_quantile(durations, 0.9), 3),
-        p99_ms=round(duration_quantile(durations, 0.99), 3),
-        bytes_rate=counters.get(BYTES, 0) / seconds,
-        mutual_tls=mutual_tls,
-        mean_ms=round(mean_duration(durations), 3),
-        refused=min(1.0, counters.get(REFUSED, 0) / requests) if requests else 0.0,
-        tls=tls,
-        tls_unknown=protection is None,
-        open_connections=round(counters.get(OPEN, 0) / seconds, 1),
-        waiting_connections=round(counters.get(WAITING, 0) / seconds, 1),
-        wait_p50_ms=round(duration_quantile(waits, 0.5), 3),
-        wait_p99_ms=round(duration_quantile(waits, 0.99), 3),
-    )
-
-
-def _durations_and_waits(each: ReportedGraphEdge, counters: Counters) -> tuple[Counters, Counters]:
-    """The buckets have only one of the two."""
-    return ({}, counters) if each.protocol == "tcp" else (counters, {})
-
-
-def edge_history(each: ReportedGraphEdge) -> Iterator[Minute]:
-    """Yield the traffic of an edge for each minute of the last hour with traffic."""
-    by_minute: dict[int, list[tuple[str, Counters]]] = {}
-    for account in each.accounts:
-        for number, counters in account.minutes():
-            by_minute.setdefault(number, []).append((account.key.way, counters))
-    for number in sorted(by_minute):
-        counters = merge_edge_counters(by_minute[number])
-        durations, _ = _durations_and_waits(each, counters)
-        yield Minute(
-            at=number * MINUTE,
-            requests=counters.get(REQUESTS, 0),
-            errors=counters.get(ERRORS, 0),
-            p50_ms=round(duration_quantile(durations, 0.5), 3),
-            p99_ms=round(duration_quantile(durations, 0.99), 3),
-            bytes=counters.get(BYTES, 0),
-            refused=counters.get(REFUSED, 0),
-        )

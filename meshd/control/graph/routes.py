@@ -46,6 +46,8 @@ RETENTION: Final = SLOT * SLOTS
 """Seconds after the last call of a route. One that has worked stays for an hour while there is room."""
 _MIN_ROUTES_TO_MERGE: Final = 3
 """With fewer routes for each service, merging them frees too little."""
+_MIN_COVERAGE: Final = 0.9
+_MAX_MISSING: Final = 3
 
 _SWITCHING_PROTOCOLS: Final = 101
 _CLIENT_CLOSED: Final = 499
@@ -87,6 +89,10 @@ class RouteTable:
     """All other routes together."""
     undelivered: RouteTraffic | None = None
     """The requests that the proxy of a caller refused or could not send."""
+    coverage: float = 1.0
+    """The share of all requests that the rows have, if they clearly lack some."""
+    lacks_errors: bool = False
+    """Whether the rows clearly lack errors, although they have all requests."""
 
 
 @attrs.define(eq=False)
@@ -270,18 +276,32 @@ def undelivered_requests(
     return {counter: total.get(counter, 0) for counter in (REQUESTS, ERRORS, REFUSED)}
 
 
-def route_table(routes: Mapping[Route, Counters], undelivered: Counters, seconds: float) -> RouteTable:
-    """Return the rows for the traffic of some seconds, the busiest first."""
+def route_table(
+    routes: Mapping[Route, Counters], undelivered: Counters, seconds: float, total: Counters | None = None
+) -> RouteTable:
+    """Return the rows for the traffic of some seconds, the busiest first. ``total``: the same requests in the graph."""
     used = (route for route, counters in routes.items() if route not in (OTHER, CONNECTIONS) and counters.get(REQUESTS))
     ordered = sorted(used, key=lambda route: (-routes[route][REQUESTS], route))
     other: Counters = {}
     for route in (OTHER, *ordered[MAX_ROWS:]):
         add_counters(other, routes.get(route, {}))
+    shown = dict(undelivered)
+    for route in routes.keys() - {CONNECTIONS}:
+        add_counters(shown, routes[route])
+    coverage = _coverage(shown, total or {}, REQUESTS)
     return RouteTable(
         tuple(_traffic(route, routes[route], seconds) for route in ordered[:MAX_ROWS]),
         _traffic(OTHER, other, seconds) if other.get(REQUESTS) else None,
         _traffic(OTHER, undelivered, seconds) if undelivered.get(REQUESTS) else None,
+        coverage,
+        lacks_errors=coverage == 1 and _coverage(shown, total or {}, ERRORS) < 1,
     )
+
+
+def _coverage(shown: Counters, total: Counters, counter: int) -> float:
+    """At the edges of the period, the routes and the graph may differ by a few requests."""
+    part, whole = shown.get(counter, 0), total.get(counter, 0)
+    return part / whole if part < _MIN_COVERAGE * whole and whole - part > _MAX_MISSING else 1.0
 
 
 def _traffic(route: Route, counters: Counters, seconds: float) -> RouteTraffic:

@@ -17,7 +17,7 @@ from meshd.config.model.hosts import resolve
 from meshd.config.model.proxy import GATEWAY, ProxyAttributes
 from meshd.config.model.secrets import split_secret_name
 from meshd.config.yaml.document import Document
-from meshd.control.graph.builder import MINUTE, Account, CallReports, Window, complete_window, report_lateness
+from meshd.control.graph.builder import MINUTE, SLOT, Account, CallReports, Window, complete_window, report_lateness
 from meshd.control.peers.exchange import GRACE_PERIOD
 from meshd.control.peers.table import LOSS_TIMEOUT
 from meshd.control.publisher import Publisher
@@ -330,7 +330,8 @@ class RolloutWaiter:
         now, graph, workload = self.facts.wall_clock(), self.facts.graph, proxy.workload
         own = {*accounts.get(workload.id, ()), *accounts.get(workload.service, ())}
         # The calls around its last contact may be in reports that are no longer sent.
-        since_contact = complete_window(now, MINUTE, lateness if has_replicas else 0.0, proxy.last_seen + lateness)
+        first_slot = math.ceil((proxy.last_seen + lateness) / SLOT)
+        since_contact = complete_window(now, MINUTE, lateness if has_replicas else 0.0, first_slot * SLOT)
         traffic = traffic_of(workload, own, since_contact, _recent_window(now))
         services = {graph.nodes[name].service for name in traffic.called_hosts if name in graph.nodes}
         return attrs.evolve(traffic, called_hosts=traffic.called_hosts | services)

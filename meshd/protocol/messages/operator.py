@@ -502,6 +502,34 @@ class GraphEdge:
 
 
 @attrs.frozen
+class Load:
+    """All calls to a workload or service. The numbers mean the same as in ``GraphEdge``.
+
+    If there are requests, only those TCP connections that failed count for ``rate`` and ``errors``.
+    """
+
+    id: str
+    protocol: str = ""
+    """The protocols of the calls that count, such as ``grpc, http``."""
+    rate: float = 0.0
+    errors: float = 0.0
+    p50_ms: float = 0.0
+    p99_ms: float = 0.0
+    own_ms: float = 0.0
+    """The approximate average time that it needs itself, without the services that it calls by HTTP or gRPC."""
+    refused: float = 0.0
+    has_tcp_calls: bool = False
+    """Whether ``own_ms`` includes a wait for TCP connections, such as those to a database."""
+    bytes_rate: float = 0.0
+    open_connections: float = 0.0
+    waiting_connections: float = 0.0
+    wait_p50_ms: float = 0.0
+    wait_p99_ms: float = 0.0
+    sent_rate: float = 0.0
+    """The rate of its own calls."""
+
+
+@attrs.frozen
 class InstanceTraffic:
     """One instance, with the calls that it has served. The numbers mean the same as in ``GraphEdge``."""
 
@@ -573,3 +601,7 @@ class GraphResponse:
     """The IDs of the workloads whose proxies are all not connected now. Their data is old."""
     summaries: tuple[InstanceSummary, ...] = ()
     """One for each service of the mesh, and for each workload."""
+    loads: tuple[Load, ...] = ()
+    """One for each node that has calls."""
+    gaps: tuple[str, ...] = ()
+    """Why calls of the requested period are missing, as text."""

@@ -157,6 +157,11 @@ _is_status = require(
 )
 
 
+def _percent_encoded(path: str) -> str:
+    """Proxies get the path in a header."""
+    return "".join(each if each.isascii() else "%" + each.encode(errors="replace").hex("%").upper() for each in path)
+
+
 def _are_names(_: Any, attribute: attrs.Attribute[Any], value: tuple[str, ...]) -> None:
     if len(value) > MAX_TAP_PROXIES or any(not 0 < len(name) <= 512 for name in value):
         raise ConfigError(f"expected at most {MAX_TAP_PROXIES} names of proxies", path=attribute.name)
@@ -172,7 +177,7 @@ class TapRequest:
     id: str = attrs.field(default="", validator=_text(128))
     """The beginning of the request ID or the trace ID."""
     status: str = attrs.field(default="", validator=_is_status)
-    path: str = attrs.field(default="", validator=_text(256))
+    path: str = attrs.field(default="", converter=_percent_encoded, validator=_text(256))
     """The beginning of the path."""
     since: int = attrs.field(default=60, validator=between(0, MAX_TAP_PERIOD))
     """The length of the searched period in seconds."""

@@ -11,6 +11,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from itertools import islice
 from typing import Any, Final
+from urllib.parse import unquote
 
 import attrs
 
@@ -159,7 +160,8 @@ def _matches(entry: Entry, selection: RecordFilter, secret_names: frozenset[str]
         return True
     # Otherwise, searches for longer and longer beginnings would reveal a masked value.
     path = mask_url(decode_text(entry.original_path or entry.target), secret_names)
-    return bool(entry.method) and path.startswith(selection.path)
+    # Clients differ in which characters they encode, and in the case of the digits.
+    return bool(entry.method) and (path.startswith(selection.path) or unquote(path).startswith(unquote(selection.path)))
 
 
 def _record(entry: Entry, offset: float, started: str, secret_names: frozenset[str]) -> dict[str, Any]:

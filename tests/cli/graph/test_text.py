@@ -17,7 +17,7 @@ from meshd.cli.graph.text import (
     sort_edges_by_call_order,
 )
 from meshd.cli.top.screen import Ranking, header_lines, page_lines, ranking_json
-from meshd.protocol.messages.operator import GraphNode
+from meshd.protocol.messages.operator import GraphNode, InstanceSummary
 from tests.cli.graphs import GATEWAY, OUTSIDE, PAGE, RATINGS, REVIEWS, SLOW, edge, graph, workload
 
 
@@ -101,8 +101,8 @@ def test_what_matters_comes_first() -> None:
     assert Ranking.of(SLOW, (), "time").loads[0].id == RATINGS.id
     assert Ranking.of(SLOW, (), "errors").edges[0].target in (GATEWAY.id, PAGE.id)
     only = Ranking.of(SLOW, ("productpage",), "rate")
-    assert [(load.id, round(load.own_ms)) for load in only.loads] == [(PAGE.id, 30)]
-    assert set(ranking_json(SLOW, only)) == {"at", "seconds", "workloads", "edges"}
+    assert [load.id for load in only.loads] == [PAGE.id]
+    assert set(ranking_json(SLOW, only)) == {"at", "seconds", "workloads", "edges", "gaps"}
 
 
 def test_a_page_has_as_much_as_fits() -> None:
@@ -134,9 +134,11 @@ def test_who_is_misspelt_is_not_taken_for_idle() -> None:
 def test_without_proxies_an_empty_graph_means_nothing() -> None:
     nothing = attrs.evolve(graph(), connected=0)
     assert no_calls_message(nothing, ()).startswith("no proxy is connected")
-    some = attrs.evolve(graph(), connected=2, absent=(REVIEWS.id,))
-    assert no_calls_message(some, ()).endswith("reviews-v1 is not connected now; `meshd proxy-status` shows why")
-    assert "not connected" not in no_calls_message(some, ("ratings-v1",))
+    some = attrs.evolve(
+        graph(), connected=2, summaries=(InstanceSummary(REVIEWS.id, "error", "no instance works", ""),)
+    )
+    assert no_calls_message(some, ()).endswith("reviews-v1: no instance works; `meshd proxy-status` shows why")
+    assert "no instance" not in no_calls_message(some, ("ratings-v1",))
 
 
 @pytest.mark.parametrize("sources", [0, 1, 3])

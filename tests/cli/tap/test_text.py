@@ -6,8 +6,9 @@ from datetime import timedelta, timezone
 
 import pytest
 
-from meshd.cli.tap.text import TABLE_HEADER, Hop, connection_reason, record_line, request_details, sort_hops
+from meshd.cli.tap.text import TABLE_HEADER, connection_reason, record_line, request_details, sort_hops
 from meshd.net.http.headers import ResponseHead
+from meshd.telemetry.calls.hops import Hop
 from tests.support.builders.exchanges import finished, opaque, recorded, refused
 
 

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.cli.tap.text import Hop, request_details, sort_hops
-from meshd.cli.why.conclusion import find_conclusions, has_gap
+from meshd.cli.tap.text import request_details, sort_hops
+from meshd.cli.why.conclusion import find_conclusions
+from meshd.telemetry.calls.hops import Hop, has_gap
 from tests.support.builders.exchanges import finished, recorded
 
 RECORD = {**recorded(finished()), "detail": "via_upstream", "upstream_mtls": False, "service_time_ms": -1}

@@ -92,7 +92,7 @@ async def test_what_is_no_report_is_refused(control: RunningControl, row: dict[s
 
 
 @pytest.mark.parametrize(
-    "query", ["seconds=0", "seconds=3601", "seconds=x", "seconds=", "history=yes", "minutes=1", "routes=a&seconds=61"]
+    "query", ["seconds=0", "seconds=3601", "seconds=x", "seconds=", "history=yes", "minutes=1", "services=2"]
 )
 def test_questions_are_read_strictly(query: str) -> None:
     with pytest.raises(ConfigError, match=query.partition("=")[0]):

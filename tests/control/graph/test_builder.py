@@ -24,8 +24,6 @@ from meshd.control.graph.builder import (
     complete_window,
     counters_of,
     duration_quantile,
-    edge_history,
-    edge_traffic,
     mean_duration,
     overlapping_intervals,
     pack_counters,
@@ -33,6 +31,7 @@ from meshd.control.graph.builder import (
     slice_counters,
     unpack_counters,
 )
+from meshd.control.graph.figures import edge_traffic, measure, minutes_of
 from meshd.protocol.messages.graph import CLIENT, DURATION_BUCKETS, HELD, LOST, SERVER, OutcomeRow, Signals, TrafficRow
 from meshd.protocol.messages.operator import GraphEdge, GraphNode
 
@@ -57,7 +56,8 @@ def picture(*reported: tuple[GraphNode, TrafficRow]) -> dict[str, GraphEdge]:
     for teller, each in reported:
         memory.add(teller.id, teller, Signals(60.0, (each,)), NOW)
     found = (
-        edge_traffic(each, complete_window(NOW, 60, 0, 0)) for each in build_graph_edges(memory.accounts, memory.nodes)
+        edge_traffic(measure(each, complete_window(NOW, 60, 0, 0)), 60)
+        for each in build_graph_edges(memory.accounts, memory.nodes)
     )
     return {f"{edge.source} {edge.target} {edge.protocol}": edge for edge in found}
 
@@ -161,7 +161,7 @@ def test_each_minute_of_the_last_hour_is_told() -> None:
     for minute in range(70):
         memory.add(1, REVIEWS, Signals(60.0, (seen(SERVER, PAGE, minute + 1),)), NOW + 60 * minute)
     (edge,) = build_graph_edges(memory.accounts, memory.nodes)
-    minutes = tuple(edge_history(edge))
+    minutes = tuple(minutes_of((edge,), NOW + 60 * 69, complete_window(NOW + 60 * 69, 3600, 0, 0)))
     assert len(minutes) == 60
     assert minutes[-1].at == (NOW + 60 * 69) // 60 * 60
     assert sum(each.requests for each in minutes) == sum(range(12, 71)) + 5, "and half of the one before"
@@ -272,8 +272,8 @@ def test_a_longer_time_has_whole_minutes_and_what_follows() -> None:
 
 def test_a_control_plane_that_has_just_begun_knows_less() -> None:
     found = complete_window(WINDOW_END, 600, 7, WINDOW_END - 32)
-    assert found.seconds == 20
-    assert complete_window(WINDOW_END, 60, 7, WINDOW_END - 1).seconds == SLOT
+    assert found.seconds == 22
+    assert complete_window(WINDOW_END, 60, 7, WINDOW_END - 1).seconds == 1
 
 
 @given(st.floats(WINDOW_END, WINDOW_END + 3600), st.integers(1, 3600), st.integers(7, 62), st.floats(0, 5000))
@@ -281,11 +281,11 @@ def test_no_window_has_gaps_or_reaches_beyond_what_is_known(now: float, seconds:
     found = complete_window(now, seconds, late, now - age)
     if found.minutes:
         assert found.minutes.stop * MINUTE == found.slots.start * SLOT
-        assert found.minutes.start * MINUTE >= now - age
+        assert found.minutes.start >= (now - age) // MINUTE
         assert len(found.minutes) <= 60
     if found.slots:
         assert found.slots.stop * SLOT <= now - late
-        assert found.slots.start * SLOT >= now - age
+        assert found.slots.start >= (now - age) // SLOT
     assert len(found.slots) * SLOT <= 60
     assert 0 < found.seconds <= max(seconds + 31, SLOT)
 

@@ -31,6 +31,7 @@ from meshd.control.graph.builder import (
     ReportedGraphEdge,
     TrafficHistory,
     add_counters,
+    service_of,
 )
 from meshd.control.graph.routes import Route, with_graph_buckets
 from meshd.control.graph.served import ServedCalls
@@ -225,11 +226,6 @@ def owners_of(instances: Mapping[str, Sequence[Instance]], served: Mapping[objec
     pairs = [(each, service) for service, own in instances.items() for each in own if each.host]
     pairs.sort(key=lambda pair: served[pair[0].proxy].reported_at)
     return {instance.host: service for instance, service in pairs if instance.id.platform is not Platform.PROCESS}
-
-
-def service_of(node: GraphNode) -> str:
-    """Return the name under which the calls of a workload count."""
-    return node.service or node.id
 
 
 @attrs.define(eq=False)

@@ -10,13 +10,13 @@ import attrs
 import trio
 
 from meshd.control.graph.activity import ServiceActivity
-from meshd.control.graph.builder import SLOT, CallReports, Report, build_graph_edges
+from meshd.control.graph.builder import SLOT, CallReports, Report, build_graph_edges, service_of
 from meshd.control.graph.routes import RouteReports
 from meshd.control.health.incidents.changes import ChangeScopes
 from meshd.control.health.incidents.downtime_entries import join_downtimes
 from meshd.control.health.incidents.downtime_watch import DowntimeWatch
 from meshd.control.health.incidents.entries import Entry, incident_entries
-from meshd.control.health.incidents.history import CallGraph, History, owners_of, service_of
+from meshd.control.health.incidents.history import CallGraph, History, owners_of
 from meshd.control.health.incidents.rules import Assessment, Incident, assess
 from meshd.control.health.incidents.screening import Screening
 
