@@ -6,7 +6,6 @@ made-up time, by the API's handler. Processor time of that and of answering, and
 
 from __future__ import annotations
 
-import json
 import os
 import sys
 import time
@@ -20,6 +19,7 @@ from meshd.control.api.proxy.handlers import PollLimits, ProxyApi
 from meshd.control.api.requests import Caller, Request
 from meshd.control.graph.api import ServiceGraphApi
 from meshd.control.graph.builder import SLOT, SLOTS, CallReports, report_interval
+from meshd.control.graph.calls import RecordedCallsApi
 from meshd.control.graph.routes import RouteReports
 from meshd.control.health.incidents.changes import ChangeScopes
 from meshd.control.health.incidents.downtime_watch import DowntimeWatch
@@ -27,6 +27,7 @@ from meshd.control.health.incidents.watch import IncidentWatch
 from meshd.control.publisher import Publisher
 from meshd.net.address import Address
 from meshd.net.http.headers import Headers
+from meshd.protocol.messages.calls import ComparedNames
 from meshd.protocol.messages.graph import CLIENT, SERVER, Signals, Starts, TrafficRow
 from meshd.protocol.messages.proxy import Registration, write
 from tests.support.builders.control_parts import make_nodes
@@ -37,6 +38,13 @@ MINUTE = 60
 KEPT = SLOT * SLOTS
 """Seconds of which more is known than of a minute."""
 TIMES = {3.15: 60, 4.0: 250, 5.0: 200, 6.3: 60, 8.0: 20, 10.0: 7, 63.0: 3}
+QUESTIONS = (
+    "seconds=60",
+    "seconds=3600",
+    "seconds=60&history=1",
+    "seconds=60&services=1",
+    "seconds=60&services=1&history=1&routes=workload-7",
+)
 
 
 class Clock:
@@ -93,7 +101,8 @@ async def main(proxies: int) -> None:
     incidents = IncidentWatch(
         calls, RouteReports(), activity, clock, downtimes, long_polls=lambda _: (), scopes=ChangeScopes()
     )
-    api = ServiceGraphApi(calls, nodes, polling, clock)
+    recorded = RecordedCallsApi(None, clock, lambda: None, ComparedNames, evaluate=None)  # type: ignore[arg-type]
+    api = ServiceGraphApi(calls, nodes, polling, clock, None, recorded, activity)
     for number in range(proxies):
         said = Registration(service=f"workload-{number}", labels=(("version", "v1"),))
         await polling.register(asked(number, b"PUT", "/v1/registration", write(said)))
@@ -117,11 +126,11 @@ async def main(proxies: int) -> None:
     print(f"{proxies} proxies, {len(api._reports)} ends of edges, a report every {pause} s")
     print(f"  reports take {100 * min(rounds) / pause:.1f} % of a processor, {1e6 * min(rounds) / proxies:.0f} µs each")
     print(f"  {(resident() - before) / 2**20:.0f} MiB are kept after an hour")
-    for question in ("seconds=60", "seconds=3600", "seconds=60&history=1"):
+    for question in QUESTIONS:
         began = time.process_time()
         body = (await api.show(question)).body
         took = time.process_time() - began
-        print(f"  {question}: {1000 * took:.0f} ms, {len(json.loads(body)['edges'])} edges, {len(body) / 1e6:.1f} MB")
+        print(f"  {question}: {1000 * took:.0f} ms, {body.count(b'source')} edges, {len(body) / 1e6:.1f} MB")
 
 
 if __name__ == "__main__":

@@ -31,6 +31,7 @@ class ListedSite(NamedTuple):
     site: Site
     destination: Destination | None
     row: dict[str, Any]
+    is_held: bool
 
 
 def site_rows(
@@ -67,7 +68,7 @@ def listed_sites(
                 "options": " ".join(options),
                 "source": "label" if is_from_label(row) else "command",
             }
-            sites.append(ListedSite(site, destination, fields))
+            sites.append(ListedSite(site, destination, fields, row.is_held))
     return sorted(sites, key=lambda listed: (listed.row["host"], listed.row["path"]))
 
 

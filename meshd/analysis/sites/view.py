@@ -1,32 +1,91 @@
-"""The published sites with the state of their certificates, as the console shows them (`GET /debug/sites`). Pure."""
+"""The published sites with their problems and certificates, as the console shows them (`GET /debug/sites`). Pure."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+import re
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
-from meshd.analysis.sites.listing import listed_sites, listen_ports_of, other_routes
+from meshd.analysis.sites.listing import ListedSite, listed_sites, listen_ports_of, other_routes
 from meshd.analysis.sites.stored import ROUTING_KINDS, StoredSites
 from meshd.certs.local.trust import LOCAL_ISSUER
-from meshd.config.documents.publish import Site
-from meshd.protocol.messages.operator import ObjectRow
-from meshd.protocol.messages.proxy import CertificateStatus, NodesResponse
+from meshd.config.documents.publish import INGRESS_SELECTOR, Site
+from meshd.protocol.messages.health import ERROR, WARNING
+from meshd.protocol.messages.operator import InstanceSummary, ObjectRow
+from meshd.protocol.messages.proxy import CertificateStatus, NodesResponse, NodeStatus
+from meshd.text import first_names
 
 KINDS: Final = (*ROUTING_KINDS, "Password")
 """The kinds that the view needs."""
+_LISTENER_PROBLEM: Final = re.compile(r"listener \S+_([0-9]+): (.+?)(?=; \w+ \S+: |$)")
+"""One problem in ``NodeStatus.reason``, with the port of the Gateway."""
 
 
 def sites_view(
-    resources: Sequence[ObjectRow], nodes: NodesResponse, orders: Iterable[Mapping[str, str]], now: float
+    resources: Sequence[ObjectRow],
+    nodes: NodesResponse,
+    orders: Iterable[Mapping[str, str]],
+    now: float,
+    summaries: Iterable[InstanceSummary] = (),
 ) -> dict[str, Any]:
-    """Return the response. ``orders``: the rows of ``meshd cert list``."""
+    """Return the response. ``orders``: the rows of ``meshd cert list``. ``summaries``: those of services."""
     stored = StoredSites(resources)
     local_hosts = {order["host"] for order in orders if order.get("issuer") == LOCAL_ISSUER}
+    listen_ports, gateways = listen_ports_of(nodes), _ingress_gateways(nodes)
+    down = {summary.name: summary.text for summary in summaries if summary.level == ERROR}
     sites = []
-    for site, destination, row in listed_sites(stored, listen_ports_of(nodes), local_hosts):
-        service_host = destination.host if destination is not None else ""
-        sites.append({**row, "service_host": service_host, "served": _served_certificate(site, nodes.certificates)})
+    for listed in listed_sites(stored, listen_ports, local_hosts):
+        site, destination, row = listed.site, listed.destination, listed.row
+        host = destination.host if destination is not None else ""
+        problems = [
+            *_gateway_problems(site, gateways, listen_ports, nodes),
+            *_route_problems(listed, down.get(host, "")),
+        ]
+        problems.sort(key=lambda problem: problem["state"] != ERROR)
+        served = _served_certificate(site, nodes.certificates)
+        sites.append({**row, "service_host": host, "served": served, "problems": problems})
     return {"at": now, "sites": sites, "other_routes": other_routes(stored)}
+
+
+def _ingress_gateways(nodes: NodesResponse) -> list[NodeStatus]:
+    """Return the connected gateways that serve published sites."""
+    labels = {f"{name}={value}" for name, value in INGRESS_SELECTOR.items()}
+    names = {(each.namespace, each.name) for each in nodes.gateways if labels.issubset(each.labels)}
+    names -= {(each.namespace, each.name) for each in nodes.absent}
+    return [each for each in nodes.nodes if (each.namespace, each.name) in names]
+
+
+def _problem(state: str, problem: str, fix: str = "") -> dict[str, str]:
+    return {"state": state, "problem": problem, "fix": fix}
+
+
+def _gateway_problems(
+    site: Site, gateways: Sequence[NodeStatus], listen_ports: Mapping[int, int], nodes: NodesResponse
+) -> Iterator[dict[str, str]]:
+    if not gateways and (nodes.incomplete or any(each.expected for each in nodes.absent)):
+        yield _problem(WARNING, "it is unknown whether a gateway runs", "`meshd check` shows why")
+    elif not gateways:
+        yield _problem(ERROR, "no gateway is connected", "start `meshd gateway`")
+    elif listen_ports.get(site.port) == 0:
+        yield _problem(ERROR, f"the gateway has no permission to open port {site.port}", "publish it at another port")
+    elif reasons := {each.name: reason for each in gateways if (reason := _port_problem(each, site.port))}:
+        state = ERROR if len(reasons) == len(gateways) else WARNING
+        yield _problem(state, f"at the gateway {first_names(sorted(reasons))}: {reasons[min(reasons)]}")
+
+
+def _port_problem(gateway: NodeStatus, port: int) -> str:
+    if gateway.status == "REFUSED":
+        return f"it has rejected the latest configuration: {gateway.reason}"
+    return next((problem for number, problem in _LISTENER_PROBLEM.findall(gateway.reason) if int(number) == port), "")
+
+
+def _route_problems(listed: ListedSite, service_problem: str) -> Iterator[dict[str, str]]:
+    if listed.is_held:
+        yield _problem(WARNING, "its latest change is held back", "`meshd check` shows why")
+    if listed.destination is None and listed.row["source"] == "label":
+        yield _problem(ERROR, "no running container has a valid label for it", "`meshd check` shows why")
+    if service_problem:
+        yield _problem(ERROR, f"{listed.row['service']}: {service_problem}", "the page of the service shows why")
 
 
 def _served_certificate(site: Site, statuses: Iterable[CertificateStatus]) -> dict[str, Any] | None:

@@ -11,6 +11,7 @@ from meshd.analysis.sites.view import KINDS, sites_view
 from meshd.control.api.context import ApiContext, ExplanationSource, ListNodes
 from meshd.control.api.requests import Refusal
 from meshd.control.api.server import ControlApi
+from meshd.control.instances.summary import summarize
 from meshd.control.store.plan import ChangeNotPossible
 from meshd.protocol.messages.operator import ObjectRow, ObjectsRequest
 
@@ -46,7 +47,11 @@ async def list_sites(context: ApiContext, api: ControlApi, _: Query) -> bytes:
         hint = "list them by namespace with `meshd get`"
         raise Refusal(400, error.code, "the routes of this mesh are too large for one page", hint=hint) from error
     nodes = await api.list_nodes()
-    build_view = partial(sites_view, resources, nodes, context.ordered.all_rows(), context.wall_clock())
+    # The inventory knows nothing about the other services, such as those with static endpoints.
+    inventory = context.inventory
+    hosts = {*inventory.gone(), *(host for each in inventory.all() if each.is_present for host in each.services)}
+    summaries = [summarize(host, inventory.of(host)) for host in hosts]
+    build_view = partial(sites_view, resources, nodes, context.ordered.all_rows(), context.wall_clock(), summaries)
     return json.dumps(await changes.changer.deps.work(build_view)).encode()
 
 

@@ -12,28 +12,26 @@ const SIZE = { width: 480, height: 120, left: 48, bottom: 18, top: 8 };
 /**
  * The last hour in two charts. They begin with the first traffic or event.
  *
- * @param minutes As a GraphEdge has them.
+ * @param hour The minutes with their sums, from the control plane.
  * @param now Seconds since the epoch.
  * @param events The changes, releases and restarts to mark.
  */
-export function lastHour(minutes, now, { tcp = false, events = [] } = {}) {
+export function lastHour({ minutes, requests: all, errors: failed, refused, error_share: errorShare }, now, { tcp = false, events = [] } = {}) {
   const end = Math.floor(now / 60) + 1;
   const isRecent = ({ at }) => at / 60 >= end - HOUR && at / 60 < end;
-  const recent = minutes.filter(isRecent);
+  // The control plane leaves out zero values.
+  const recent = minutes.filter(isRecent).map((minute) => ({ requests: 0, errors: 0, refused: 0, ...minute }));
   if (!recent.length) return h("p.empty", {}, "No traffic in the last hour.");
   const marked = events.filter((event) => event.kind in EVENT_WORDS && isRecent(event));
   const begin = Math.min(end - MIN_SPAN, ...[...recent, ...marked].map(({ at }) => Math.floor(at / 60)));
   const span = end - begin;
   const marks = () => marked.map((event) => mark(event, x(event.at / 60 - begin, span)));
   const slots = recent.map((minute) => ({ ...minute, slot: Math.floor(minute.at / 60) - begin }));
-  const all = slots.reduce((sum, minute) => sum + minute.requests, 0);
-  const failed = slots.reduce((sum, minute) => sum + minute.errors, 0);
-  const refused = slots.reduce((sum, minute) => sum + minute.refused, 0);
   const what = tcp ? "new connection" : "request";
   const timed = tcp ? [] : slots.filter((minute) => minute.p50_ms);
   return h("div.charts", {},
     h("figure", {},
-      h("figcaption", {}, `${format.count(all, what)} in the last hour, `, h(`span.${health(all ? failed / all : 0)}`, {}, `${format.count(failed, "error")}`),
+      h("figcaption", {}, `${format.count(all, what)} in the last hour, `, h(`span.${health(errorShare)}`, {}, `${format.count(failed, "error")}`),
         refused > 0 && h("span.fair", {}, `, ${format.number(refused)} refused`)),
       bars(slots, span, what, marks()),
     ),

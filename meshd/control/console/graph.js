@@ -1,6 +1,7 @@
 // Groups workloads into services for the map and its tables. Pure functions.
+// All figures come from the control plane, because percentiles cannot be combined here.
 
-import { readable } from "./format.js";
+import { readable, sentence } from "./format.js";
 
 /** From this share of failed requests, the state is "bad". */
 const BAD_ERROR_SHARE = 0.05;
@@ -23,36 +24,40 @@ export const isBusy = (measured) => measured.rate > 0 || measured.open_connectio
 /** The service of a workload, or the workload itself if it has none. */
 export const keyOf = (node) => node.service || node.id;
 
+// The control plane leaves out zero values.
+const ZERO = { protocol: "", rate: 0, errors: 0, refused: 0, p50_ms: 0, p99_ms: 0, bytes_rate: 0, open_connections: 0, waiting_connections: 0, wait_p50_ms: 0, wait_p99_ms: 0, sent_rate: 0, tls: 0 };
+
+/** Returns a function that finds the figures of a service or workload. */
+function figuresById(loads) {
+  const found = new Map(loads.map((load) => [load.id, load]));
+  return (id) => ({ ...ZERO, ...found.get(id), id });
+}
+
 /**
- * @param answer A GraphResponse.
- * @returns {{boxes, calls, silent, leftOut}} Services with their versions, the calls between them, the number of
- *   proxies without reports, and the number of missing calls. `summary` of a service or version: what the control
- *   plane says about its instances. `problem`: the same, unless its level is "ok".
+ * @param answer The response to `debug/graph?services=1`.
+ * @returns {{boxes, calls, silent, gaps}} Services with their versions, the calls between them, the number of proxies
+ *   without reports, and why data is missing. `summary` of a service or version: what the control plane says about
+ *   its instances. `problem`: the same, unless its level is "ok".
  */
-export function services({ nodes = [], edges = [], silent = 0, left_out: leftOut = 0, summaries = [] }) {
+export function services({ nodes = [], services: totals = [], loads = [], calls = [], silent = 0, gaps = [], summaries = [] }) {
   const summaryOf = new Map(summaries.map((summary) => [summary.name, summary]));
   const instances = (name, summary = summaryOf.get(name)) => ({ summary, problem: summary?.level === "ok" ? undefined : summary });
+  const [ofService, ofWorkload] = [totals, loads].map(figuresById);
   const boxes = new Map();
-  const owner = new Map();
   // A workload describes its service best, so it comes first.
   for (const node of [...nodes].sort((one, other) => (one.kind === "service") - (other.kind === "service"))) {
     const key = keyOf(node);
-    owner.set(node.id, key);
-    if (!boxes.has(key)) boxes.set(key, { ...boxOf(key, node), ...instances(key) });
+    if (!boxes.has(key)) boxes.set(key, { ...ofService(key), calls: ofService(key).sent_rate, ...boxOf(key, node), ...instances(key) });
     // Requests that reached no workload still count for the service, and for the version that they were meant for.
-    if (node.kind !== "service" || node.version) boxes.get(key).versions.push({ id: node.id, version: node.version ?? "", name: node.version || readable(node.name), workload: node.name, ...instances(node.id) });
+    if (node.kind !== "service" || node.version) boxes.get(key).versions.push({ ...ofWorkload(node.id), version: node.version ?? "", name: node.version || readable(node.name), workload: node.name, ...instances(node.id) });
   }
-  const between = new Map();
-  for (const edge of edges) {
-    const [source, target] = [owner.get(edge.source), owner.get(edge.target)];
-    if (!source || !target) continue;
-    const id = callId(source, target);
-    if (!between.has(id)) between.set(id, { id, source, target, parts: [] });
-    between.get(id).parts.push(edge);
-  }
-  const calls = [...between.values()].map((call) => ({ ...call, ...together(call.parts) }));
-  for (const box of boxes.values()) count(box, calls, edges);
-  return { boxes: [...boxes.values()].sort(byName), calls, silent, leftOut };
+  for (const box of boxes.values()) box.versions.sort((one, other) => one.name.localeCompare(other.name, "en", { numeric: true }));
+  return {
+    boxes: [...boxes.values()].sort(byName),
+    calls: calls.map((call) => ({ ...ZERO, ...call, id: callId(call.source, call.target) })),
+    silent,
+    gaps: gaps.map(sentence),
+  };
 }
 
 /** The name of a call in the URL. */
@@ -65,72 +70,7 @@ function boxOf(key, node) {
   return { id: key, name, namespace: node.namespace, kind: node.kind === "service" ? "sidecar" : node.kind, host: node.service ?? "", versions: [] };
 }
 
-function count(box, calls, edges) {
-  Object.assign(box, together(calls.filter((call) => call.target === box.id)));
-  box.calls = sum(calls.filter((call) => call.source === box.id), "rate");
-  for (const version of box.versions) {
-    Object.assign(version, together(edges.filter((edge) => edge.target === version.id)));
-  }
-  box.versions.sort((one, other) => one.name.localeCompare(other.name, "en", { numeric: true }));
-}
-
 const byName = (one, other) => one.name.localeCompare(other.name) || one.namespace.localeCompare(other.namespace);
-
-/** Combines several calls. Medians are weighted by rate; for the 99th percentile the highest counts, so that problems stay visible. */
-export function together(parts) {
-  const rate = sum(parts, "rate");
-  const known = parts.filter((part) => !part.tls_unknown);
-  return {
-    rate,
-    errors: weighed(parts, "errors", "rate"),
-    refused: weighed(parts, "refused", "rate"),
-    p50_ms: weighed(timed(parts), "p50_ms", "rate"),
-    p90_ms: most(parts, "p90_ms"),
-    p99_ms: most(parts, "p99_ms"),
-    bytes_rate: sum(parts, "bytes_rate"),
-    open_connections: sum(parts, "open_connections"),
-    waiting_connections: sum(parts, "waiting_connections"),
-    wait_p50_ms: most(parts, "wait_p50_ms"),
-    wait_p99_ms: most(parts, "wait_p99_ms"),
-    mutual_tls: weighed(known, "mutual_tls", "rate"),
-    tls: weighed(known, "tls", "rate"),
-    tls_unknown: !known.length,
-    protocol: [...new Set(parts.map((part) => part.protocol))].join(", "),
-    minutes: minutes(parts),
-  };
-}
-
-function minutes(parts) {
-  const found = new Map();
-  for (const minute of parts.flatMap((part) => part.minutes ?? [])) {
-    if (!found.has(minute.at)) found.set(minute.at, []);
-    found.get(minute.at).push(minute);
-  }
-  return [...found].sort(([one], [other]) => one - other).map(([at, same]) => ({
-    at,
-    requests: sum(same, "requests"),
-    errors: sum(same, "errors"),
-    refused: sum(same, "refused"),
-    p50_ms: weighed(timed(same), "p50_ms", "requests"),
-    p99_ms: most(same, "p99_ms"),
-    bytes: sum(same, "bytes"),
-  }));
-}
-
-/** The parts that have durations. TCP connections have none. */
-const timed = (parts) => parts.filter((part) => part.p50_ms);
-
-// The control plane leaves out zero values.
-const sum = (parts, key) => parts.reduce((total, part) => total + (part[key] ?? 0), 0);
-const most = (parts, key) => parts.reduce((found, part) => Math.max(found, part[key] ?? 0), 0);
-
-function weighed(parts, key, by) {
-  const whole = sum(parts, by);
-  // Without traffic, all have the same weight.
-  if (!whole) return parts.length ? sum(parts, key) / parts.length : 0;
-  // Divide last, so that parts of 100 % give exactly 100 %.
-  return parts.reduce((total, part) => total + (part[key] ?? 0) * (part[by] ?? 0), 0) / whole;
-}
 
 /** The graph with `incident` in each box. `places`: the IDs of the boxes at which an incident continues. */
 export const withIncidents = (graph, places) => ({ ...graph, boxes: graph.boxes.map((box) => ({ ...box, incident: places.has(box.id) })) });

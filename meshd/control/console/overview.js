@@ -13,7 +13,7 @@ import { incidentPlaces, verdictPanel } from "./verdict.js";
 const DATA = {
   every: 5,
   query: address.period,
-  load: async (ask, { seconds }) => services(await ask(`debug/graph?seconds=${seconds}`)),
+  load: async (ask, { seconds }) => services(await ask(`debug/graph?seconds=${seconds}&services=1`)),
 };
 
 const select = (graph, verdict) => graph && filtered(withIncidents(graph, incidentPlaces(verdict.value ?? [])), address.get("filter"), address.get("namespace"));
@@ -73,7 +73,7 @@ function tools(view, graph, shown, more) {
       periodControl(),
       h("p.summary", {}, graph && sums(graph, shown)),
       more),
-    graph?.leftOut > 0 && partial(`${format.count(graph.leftOut, "call")} omitted, because the mesh has more than the control plane stores.`),
+    graph?.gaps.map(partial),
   ];
 }
 

@@ -35,16 +35,13 @@ function what(proxy, record) {
 /** "bad" for server errors, "fair" for other errors, which may be intended. */
 function stateOf(record) {
   if (!record.method) return record.failure ? "bad" : "";
-  return record.status >= 500 || !record.status ? "bad" : record.status >= 400 ? "fair" : "";
+  return record.status >= 500 || !record.status ? "bad" : record.status >= 400 || record.grpc_status > 0 ? "fair" : "";
 }
 
 const statusOf = (record) => h(`span.${stateOf(record) || "plain"}`, {},
-  record.method ? String(record.status || "no response") : "connection", record.flags.length > 0 && ` ${record.flags.join(",")}`);
+  record.method ? String(record.status || "no response") : "connection", record.grpc_status > 0 && ` gRPC ${record.grpc_status}`, record.flags.length > 0 && ` ${record.flags.join(",")}`);
 
 export const requests = ([id]) => (id ? requestPage(id) : list());
-
-/** Proxies record a path as it was sent, with all other characters encoded. */
-const encoded = (path) => path.toWellFormed().replace(/[^!-~]+/g, encodeURIComponent);
 
 const list = () => ({
   title: "Requests",
@@ -54,11 +51,11 @@ const list = () => ({
   query: () => ({
     proxies: [address.get("service").trim()].filter(Boolean),
     status: address.choice("status", STATUSES),
-    path: encoded(address.get("path").trim()),
+    path: address.get("path").trim(),
     since: address.period().seconds,
     limit: MAX_ROWS,
   }),
-  load: (ask, body) => ask("debug/requests", { body }),
+  load: (ask, body) => ask("debug/requests?view=list", { body }),
   draw: (answer) => [
     heading("Requests", "Recent requests from all proxies, without headers or bodies."),
     h("div.filters", {},
@@ -82,14 +79,6 @@ function missingRecords({ asked, silent, older, not_recording: notRecording = []
   return reasons;
 }
 
-/** As `has_gap` of `meshd why`: a hop has used mutual TLS with a proxy whose record is missing. */
-function hasGap(hops) {
-  const records = hops.map(({ record }) => record);
-  const senders = records.filter((record) => record.upstream_mtls && record.direction !== "inbound");
-  const receivers = records.filter((record) => record.mtls && record.direction !== "outbound");
-  return senders.length > receivers.length || (records[0].mtls && records[0].direction === "inbound");
-}
-
 /** A proxy numbers its records, each worker on its own. */
 const keyOf = ({ proxy, record }) => `${proxy.name}/${record.worker}/${record.number}/${record.direction}`;
 
@@ -107,7 +96,7 @@ function rows(answer) {
   const reasons = missingRecords(answer);
   const { text: period } = address.period();
   return [
-    answer.more && partial(`Only the latest ${format.number(found.length)} requests are shown. Use the filters to see others.`),
+    answer.more && partial(`Only the latest requests are shown: at most ${MAX_ROWS}, from the last 50 that match at each proxy. Use the filters to see others.`),
     found.length
       ? table({ name: `Requests in the ${period}`, rows: found, key: keyOf, columns: COLUMNS })
       : h("section.card", {}, h("p", {}, ["service", "status", "path"].some(address.get)
@@ -121,40 +110,58 @@ const requestPage = (id) => ({
   title: "Request",
   access: ACCESS,
   failure: "Cannot show this request",
-  load: (ask) => ask("debug/requests", { body: { id, since: LONG, limit: 1000 } }),
+  load: (ask) => ask("debug/requests?view=hops", { body: { id, since: LONG, limit: 1000 } }),
   draw(answer) {
     if (!answer) return heading("Request");
-    const hops = flat(answer).sort((one, other) => began(one) - began(other) || (one.record.direction === "inbound") - (other.record.direction === "inbound"));
+    if (answer.ids.length > 1) return several(id, answer);
     const reasons = missingRecords(answer);
-    return hops.length ? hopDetails(hops, hasGap(hops) ? reasons : []) : forgotten(id, reasons);
+    return answer.hops.length ? hopDetails(answer, reasons) : forgotten(id, reasons);
   },
 });
+
+const several = (id, { ids, more }) => [
+  heading("Request"),
+  h("section.card", {}, h("p", {}, "Several requests have an ID that begins with ", h("span.code", {}, named(id)), ":"),
+    h("ul", { "data-rows": true }, ids.map((each) => h("li", { "data-key": each }, h("a.code", { href: address.link(["requests", each]) }, named(each))))),
+    more && partial("There are more. Enter a longer part of the ID.")),
+];
 
 const forgotten = (id, reasons) => [
   heading("Request"),
   reasons.length ? unknown("no proxy that could be asked has this request", reasons) : h("section.card", {}, h("p", {}, "No proxy has a record of ", h("span.code", {}, named(id)), ". Each proxy keeps only its last few hundred requests."), h("a", { href: address.link(["requests"]) }, "Show recent requests")),
 ];
 
-function hopDetails(hops, missing) {
+/** The place of a hop whose proxy has no record. */
+const missingHop = (key, name) => Boolean(name) && h("li", { "data-key": key }, partial(`Missing hop: the proxy of ${name} has returned no record of this request.`));
+
+function hopDetails({ hops, more }, silent) {
+  const hasGap = hops.some((hop) => hop.missing_before || hop.missing_after);
+  const missing = hasGap ? silent : [];
   const first = hops[0].record;
   const reasons = hops.filter(decides).map(({ proxy, record }) => [proxy.workload || proxy.name, record.reason || record.failure || record.detail]);
   // Retries often fail for the same reason.
   const deciding = [...new Map(reasons.map((each) => [each.join(), each])).values()];
-  const whole = { begin: began(hops[0]), end: Math.max(...hops.map(({ record }) => record.ended)) };
+  const whole = { begin: Math.min(...hops.map(began)), end: Math.max(...hops.map(({ record }) => record.ended)) };
   return [
     heading(named(what(hops[0].proxy, first)), h("span.code", {}, named(first.id))),
     h(`section.card.finding.${stateOf(first) || (deciding.length ? "fair" : missing.length ? "uncertain" : "good")}`, {},
       h("h2", {}, statusOf(first), ` after ${format.milliseconds(first.duration_ms)}`),
       deciding.map(([proxy, reason]) => h("p", {}, h("strong", {}, named(proxy)), ": ", prose(format.readable(reason))))),
     missing.length > 0 && unknown("a part of the request's path is missing", missing),
-    h("ol.card.hops", { "data-rows": true }, hops.map((hop) => h("li", { "data-key": keyOf(hop) }, hopOf(hop, whole)))),
+    more && partial("This request has more hops than the proxies can return."),
+    h("p.hint", {}, "The hops are in the order of the calls: each one follows its caller."),
+    h("ol.card.hops", { "data-rows": true }, hops.map((hop, at) => [
+      missingHop(`before ${keyOf(hop)}`, hop.missing_before),
+      h("li", { "data-key": keyOf(hop) }, hopOf(hop, at + 1, whole)),
+      missingHop(`after ${keyOf(hop)}`, hop.missing_after),
+    ])),
   ];
 }
 
 const decides = ({ record }) => Boolean(record.reason || record.failure || record.answered_by);
 
 /** One hop with a bar for its time. The proxy that decided the result is already shown above. */
-function hopOf(hop, { begin, end }) {
+function hopOf(hop, number, { begin, end }) {
   const { proxy, record } = hop;
   const share = (seconds) => `${(100 * Math.min(1, Math.max(0, seconds / (end - begin || 1)))).toFixed(2)}%`;
   const bar = h(`span.bar.${stateOf(record) || "plain"}`, {
@@ -162,7 +169,7 @@ function hopOf(hop, { begin, end }) {
   });
   return disclosure(keyOf(hop), decides(hop),
     h("summary", {},
-      h("span.who", {}, named(proxy.workload || proxy.name), proxy.kind !== "gateway" && h("span.hint", {}, ` ${record.direction}`)),
+      h("span.who", {}, `${number}. `, named(proxy.workload || proxy.name), proxy.kind !== "gateway" && h("span.hint", {}, ` ${record.direction}`)),
       h("span.asked", {}, named(what(proxy, record))), statusOf(record), h("span.track", { "aria-hidden": "true" }, bar),
       h("span.number", {}, format.milliseconds(record.duration_ms))),
     h("ul.steps", {}, facts(hop).filter(([, fact]) => fact).map(([name, fact]) => h("li.seen", {}, h("span.what", {}, name), h("span.because", {}, ["Reason", "Failure"].includes(name) ? prose(fact) : named(fact))))),

@@ -1,9 +1,7 @@
 // The traffic of each route of a service or gateway.
 
-import { period } from "./address.js";
 import { h, named } from "./dom.js";
 import * as format from "./format.js";
-import { together } from "./graph.js";
 import { partial, prose } from "./parts.js";
 import { table, TRAFFIC } from "./table.js";
 
@@ -19,16 +17,14 @@ const CLOCK_HINT = "Requests are also missing if the proxy's clock is behind.";
 /**
  * @param routes A RouteTable.
  * @param box The service or gateway.
- * @param callers The calls to it, in the same period.
+ * @param callers The calls to it.
  */
-export function routeTraffic({ rows = [], other, undelivered } = {}, box, callers) {
+export function routeTraffic({ rows = [], other, undelivered, coverage = 1, lacks_errors: lacksErrors } = {}, box, callers) {
   const all = [...rows, other, undelivered].filter(Boolean);
-  const parts = callers.flatMap((call) => call.parts).filter((part) => part.protocol !== "tcp" && part.rate);
-  const total = together(parts);
   if (!all.length) {
     if (!["sidecar", "gateway"].includes(box.kind)) return null;
-    const text = total.rate && period().seconds === 60
-      ? `No paths were reported. Only meshd's own proxy reports them, so the service needs a sidecar without \`--envoy\`. ${CLOCK_HINT}`
+    const text = coverage < 1
+      ? `No paths were reported. Only meshd's own proxy reports them, and Envoy does not. ${CLOCK_HINT}`
       : "No HTTP requests in the last minute. Routes appear about 10 seconds after a request.";
     return h("section.card", {}, h("h2", {}, TITLE), h("p", {}, prose(text)));
   }
@@ -37,21 +33,16 @@ export function routeTraffic({ rows = [], other, undelivered } = {}, box, caller
     other && { ...other, key: "other", title: () => "All other routes" },
     undelivered && { ...undelivered, key: "undelivered", title: () => ["Not delivered", h("div.hint", {}, "The caller's proxy refused these requests, or could not send them.")] },
   ].filter(Boolean);
-  // The totals of a longer period say nothing about the routes of the last minute.
-  const missing = period().seconds === 60 ? gaps(together(all), total, parts.some((part) => part.protocol === "grpc")) : [];
+  const missing = gaps(coverage, lacksErrors, callers.some((call) => call.protocol.includes("grpc")));
   return table({ name: TITLE, rows: listed, key: (route) => route.key, columns: COLUMNS, notes: [
     missing.map(partial),
     h("p.hint", {}, prose("`*` stands for an ID. Proxies record a route's latency as a range."), box.kind === "sidecar" && " A retry that reaches the service counts as a request, as in the totals."),
   ] });
 }
 
-/** What the totals have and the rows lack. At the edges of the period, they may differ by a few requests. */
-function gaps(shown, total, grpc) {
-  const lacks = (part, whole) => part < 0.9 * whole && (whole - part) * 60 > 3;
-  const sampled = lacks(shown.rate, total.rate);
-  return [
-    sampled && `These rows cover only ${format.percent(shown.rate / total.rate)} of the requests. A proxy records at most 300 new URLs per second, and none with \`--envoy\`. ${CLOCK_HINT}`,
-    grpc && "Routes count HTTP statuses only, so gRPC errors appear only in the totals.",
-    !sampled && !grpc && lacks(shown.rate * shown.errors, total.rate * total.errors) && "The totals have more errors, such as broken responses and failures that only the caller saw.",
-  ].filter(Boolean);
-}
+/** What the totals have and the rows lack. */
+const gaps = (coverage, lacksErrors, grpc) => [
+  coverage < 1 && `These rows cover only ${format.percent(coverage)} of the requests. A proxy records at most 300 new URLs per second, and Envoy records none. ${CLOCK_HINT}`,
+  grpc && "Routes count HTTP statuses only, so gRPC errors appear only in the totals.",
+  lacksErrors && !grpc && "The totals have more errors, such as broken responses and failures that only the caller saw.",
+].filter(Boolean);

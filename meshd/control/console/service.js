@@ -6,16 +6,18 @@ import { periodControl } from "./controls.js";
 import { h, icon, named } from "./dom.js";
 import * as format from "./format.js";
 import { callId, services } from "./graph.js";
-import { errorShare, expiry, figures, heading, instanceSummary, prose, protection, serviceAddress, serviceLink } from "./parts.js";
+import { errorShare, expiry, figures, heading, instanceSummary, partial, prose, protection, serviceAddress, serviceLink } from "./parts.js";
 import { routeTraffic } from "./routes.js";
 import { callTable, table, TRAFFIC } from "./table.js";
+import { entry, hasEnded } from "./verdict.js";
 
 const EVERY = 10;
 
-/** The graph with the details of one service. */
-async function loadGraph(ask, id, seconds) {
-  const answer = await ask(`debug/graph?seconds=${seconds}&history=1&routes=${encodeURIComponent(id)}`);
-  return { ...services(answer), now: answer.at, routes: answer.routes, instances: answer.instances ?? [], events: answer.events ?? [] };
+/** The graph with the details of one service. The charts are about the calls of `caller`, or about all. */
+async function loadGraph(ask, name, seconds, caller = "") {
+  const answer = await ask(`debug/graph?${new URLSearchParams({ seconds, services: 1, history: 1, routes: name, caller })}`);
+  const { at: now, matches = [], edges = [], hour, routes: routeTable, instances: rows = [], events = [] } = answer;
+  return { ...services(answer), now, matches, edges, hour, routes: routeTable, instances: rows, events };
 }
 
 const missing = (text) => h("section.card", {}, h("p", {}, text), h("a", { href: link([]) }, "Back to the map"));
@@ -23,32 +25,33 @@ const missing = (text) => h("section.card", {}, h("p", {}, text), h("a", { href:
 /** The name of a service until the graph is there. */
 const short = (id) => format.readable(id).split(".")[0].split("/").at(-1);
 
-/** The service with this ID, or else those with this name: "reviews" or "reviews.default". */
-function matching({ boxes }, name) {
-  const exact = boxes.filter((box) => box.id === name);
-  return exact.length ? exact : boxes.filter((box) => box.name === name || box.host.startsWith(`${name}.`));
-}
-
 export const service = ([id = ""]) => ({
   title: short(id),
   every: EVERY,
   query: period,
   async load(ask, { seconds }) {
-    let graph = await loadGraph(ask, id, seconds);
-    const found = matching(graph, id);
+    const graph = await loadGraph(ask, id, seconds);
+    const found = graph.boxes.filter((each) => graph.matches.includes(each.id));
     if (found.length !== 1) return { found };
-    if (found[0].id !== id) graph = await loadGraph(ask, found[0].id, seconds);
-    const [box = found[0]] = matching(graph, found[0].id);
+    const [box] = found;
     const [settings, findings, { rollouts = [] }] = await Promise.all([loadSettings(ask, box), ask("debug/findings"), ask("debug/rollouts")]);
     return { graph, box, settings, findings, rollouts };
   },
-  draw(data) {
+  draw(data, verdict) {
     const box = data?.box;
     if (!box) return [heading(named(short(id)), "", periodControl()), data && candidates(data.found)];
     const text = [named(format.readable(box.host) || box.namespace), box.summary && [": ", instanceSummary(box)]];
-    return [heading([icon(box.kind), " ", named(box.name)], text, periodControl()), serviceDetails(data)];
+    return [heading([icon(box.kind), " ", named(box.name)], text, periodControl()), problems(box, verdict.value ?? []), serviceDetails(data)];
   },
 });
+
+/** The incident of a service, and the other lines of the mesh's health that are about it. */
+function problems(box, lines) {
+  const own = lines.filter((line) => line.service === box.id && (line.state !== "ok" || hasEnded(line)));
+  // The link of an entry would lead to this page.
+  return own.length > 0 && h("section.verdict", { "data-key": "problems", "aria-label": "Problems of this service", tabindex: "0" },
+    h("ul", { "data-rows": true }, own.map((line) => entry({ ...line, service: "" }))));
+}
 
 function candidates(found) {
   if (!found.length) return missing("No service with this name has an instance, or had traffic in the last hour.");
@@ -61,10 +64,11 @@ function serviceDetails({ graph, box, settings, findings, rollouts }) {
   const titles = new Map(graph.boxes.map((each) => [each.id, each.name]));
   const callers = graph.calls.filter((each) => each.target === box.id);
   const callees = graph.calls.filter((each) => each.source === box.id);
-  const tcp = callers.length > 0 && callers.every((each) => each.protocol === "tcp");
+  const tcp = box.protocol === "tcp";
   return [
+    graph.gaps.map(partial),
     box.kind !== "unknown" && h("section.card", { "data-key": "traffic" },
-      h("h2", {}, `Inbound traffic in the ${period().text}`), figures({ ...box, protocol: tcp ? "tcp" : "" }), lastHour(box.minutes, now, { tcp, events: graph.events })),
+      h("h2", {}, `Inbound traffic in the ${period().text}`), figures(box), lastHour(graph.hour, now, { tcp, events: graph.events })),
     rollouts.filter((each) => each.service === box.host).map((each) => rolloutCard(each, now)),
     !tcp && routeTraffic(graph.routes, box, callers),
     graph.instances.length > 0 && instances(graph.instances, now),
@@ -137,9 +141,9 @@ const urlOf = (box, settings) => `http://${box.host}:${settings.ports[0]?.number
 /** How the mesh treats the workloads of a service. Whether they work is in the table of instances. */
 function workloads(box, { workloads: rows }, now) {
   if (!rows.length) return box.kind === "sidecar" && h("section.card", {}, h("h2", {}, "Endpoints"), h("p", {}, "This service has no endpoints. Start a workload with a sidecar, or check the service's selector."));
-  const problems = (row) => [row.trouble && `gets no requests: ${row.trouble}`, row.ejected].filter(Boolean);
+  const notes = (row) => [row.trouble && `gets no requests: ${row.trouble}`, row.ejected].filter(Boolean);
   return table({ name: "Endpoints", rows, key: (row) => `${row.name} ${row.address}`, columns: [
-    ["Workload", (row) => [named(row.name), problems(row).map((text) => h("div", {}, h("span.bad", {}, prose(text))))]],
+    ["Workload", (row) => [named(row.name), notes(row).map((text) => h("div", {}, h("span.bad", {}, prose(text))))]],
     ["Address", (row) => named(row.address)],
     ["Configuration", (row) => h(["", "SYNCED"].includes(row.status) ? "span" : "span.fair", {}, row.sidecar ? row.status : "no sidecar")],
     ["Locality", (row) => [row.locality, row.cluster && `cluster ${row.cluster}`].filter(Boolean).join(", ")],
@@ -196,17 +200,19 @@ export function call([source = "", target = ""]) {
     title,
     every: EVERY,
     query: period,
-    load: (ask, { seconds }) => loadGraph(ask, target, seconds),
+    load: (ask, { seconds }) => loadGraph(ask, target, seconds, source),
     draw(graph) {
       const found = graph?.calls.find((each) => each.id === callId(source, target));
       if (!found) return [heading(named(title), "", periodControl()), graph && missing("There was no traffic between these services in the last hour.")];
       const [from, to] = [source, target].map((id) => graph.boxes.find((box) => box.id === id));
       const versions = new Map([...from.versions, ...to.versions].map((version) => [version.id, format.readable(version.workload)]));
       const ends = (part) => [named(versions.get(part.source) ?? from.name), " → ", named(versions.get(part.target) ?? `${to.name} (no endpoint)`)];
+      const parts = graph.edges.filter((edge) => edge.source === from.id || from.versions.some((version) => version.id === edge.source));
       return [
         heading([serviceLink(from), " → ", serviceLink(to)], [found.protocol.toUpperCase().replace("GRPC", "gRPC"), ", ", protection(found)], periodControl()),
-        h("section.card", {}, h("h2", {}, `Traffic in the ${period().text}`), figures(found), lastHour(found.minutes, graph.now, { tcp: found.protocol === "tcp", events: graph.events })),
-        found.parts.length > 1 && table({ name: "By version", rows: found.parts, key: (part) => `${part.source} ${part.target} ${part.protocol}`, columns: [["Call", ends], ...TRAFFIC] }),
+        graph.gaps.map(partial),
+        h("section.card", {}, h("h2", {}, `Traffic in the ${period().text}`), figures(found), lastHour(graph.hour, graph.now, { tcp: found.protocol === "tcp", events: graph.events })),
+        parts.length > 1 && table({ name: "By version", rows: parts, key: (part) => `${part.source} ${part.target} ${part.protocol}`, columns: [["Call", ends], ...TRAFFIC] }),
       ];
     },
   };

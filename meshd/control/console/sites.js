@@ -21,7 +21,7 @@ export const sites = () => ({
 });
 
 const siteTable = (rows, now) => table({ name: "Published sites", rows, key: (site) => site.url, columns: [
-  ["Site", (site) => [address(site), site.source === "label" && h("div.hint", {}, "from a container's label")]],
+  ["Site", (site) => [address(site), site.source === "label" && h("div.hint", {}, "from a container's label"), site.problems.map(problem)]],
   ["Service", (site) => (site.service ? h("a.service", { href: serviceAddress(site.service_host) }, named(site.service)) : "none")],
   ["Certificate", certificate],
   ["Expires", (site) => site.served?.expiry > 0 && expiry(site.served.expiry, now), (site) => site.served?.expiry],
@@ -40,11 +40,14 @@ function certificate({ certificate: source, served }) {
   const name = h("span.path", {}, named(source));
   if (!served) return [name, h("div.uncertain", {}, h("strong", {}, "Unknown"), unknownReasons([NOT_REPORTED]))];
   if (served.state === "ok") return name;
-  const { word, style } = levelOf(served);
+  return [name, problem(served)];
+}
+
+function problem(found) {
+  const { word, style } = levelOf(found);
   return [
-    name,
-    h("div.path", {}, h(`span.${style}`, {}, `${word}: `), prose(served.problem)),
-    Boolean(served.fix) && h("div.hint.path", {}, "→ ", prose(served.fix)),
+    h("div.path", {}, h(`span.${style}`, {}, `${word}: `), prose(found.problem)),
+    Boolean(found.fix) && h("div.hint.path", {}, "→ ", prose(found.fix)),
   ];
 }
 

@@ -24,7 +24,7 @@ export function levelOf(line) {
 
 export const isUnknown = (line) => line.unknown?.length > 0;
 const isIncident = (line) => line.part === "incidents";
-const hasEnded = (line) => isIncident(line) && line.state === "ok";
+export const hasEnded = (line) => isIncident(line) && line.state === "ok";
 const isUnobserved = (line) => !isIncident(line) && line.state === "ok" && line.unobserved;
 const isIntercept = (line) => line.part === "intercepts";
 const inState = (lines, state) => lines.filter((line) => line.state === state && !isUnknown(line));
@@ -106,7 +106,7 @@ function noProblems(lines) {
 /** The link from a line to the page of its service. */
 export const subjectLink = ({ service }) => Boolean(service) && [" ", h("a.subject", { href: serviceAddress(service) }, "Details", h("span.unseen", {}, ` of ${service}`))];
 
-function entry(line) {
+export function entry(line) {
   const { word, style, symbol } = levelOf(line);
   return h(`li.${style}`, { "data-key": lineKey(line) },
     h("p.problem", {}, h(`span.level.${style}`, {}, icon(symbol), " ", word), " ", prose(line.text), subjectLink(line)),

@@ -301,7 +301,8 @@ def route_table(
 def _coverage(shown: Counters, total: Counters, counter: int) -> float:
     """At the edges of the period, the routes and the graph may differ by a few requests."""
     part, whole = shown.get(counter, 0), total.get(counter, 0)
-    return part / whole if part < _MIN_COVERAGE * whole and whole - part > _MAX_MISSING else 1.0
+    is_lacking = part < _MIN_COVERAGE * whole and (whole - part > _MAX_MISSING or not shown.get(REQUESTS))
+    return part / whole if is_lacking else 1.0
 
 
 def _traffic(route: Route, counters: Counters, seconds: float) -> RouteTraffic:

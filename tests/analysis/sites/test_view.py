@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import attrs
+import pytest
+
 from meshd.analysis.sites.view import sites_view
 from meshd.config.documents.publish import CertificateFiles
+from meshd.config.yaml.document import HOST_LABEL_FILE
 from meshd.control.api.served_certs import merge_statuses, name_of_file, status_of_order
-from meshd.protocol.messages.proxy import CertificateStatus, NodesResponse
+from meshd.protocol.messages.operator import InstanceSummary
+from meshd.protocol.messages.proxy import AbsentNode, CertificateStatus, NodesResponse
 from meshd.protocol.snapshot.root import FILE_CERTIFICATE
-from tests.support.builders.sites import Store
+from tests.support.builders.sites import Store, with_gateway
 
 
 def file_status(path: str, proxy: str, host: str, state: str) -> CertificateStatus:
@@ -34,4 +39,35 @@ def test_each_site_has_the_worst_state_of_its_own_certificate() -> None:
     sites = sites_view(store.planner().rows, nodes, [order], 0)["sites"]
     assert [site["served"] and site["served"]["state"] for site in sites] == ["ok", "warning", "ok", None, None]
     for site, row in zip(sites, store.listed({"c.test"}), strict=True):
-        assert site == row | {"service_host": "shop.default.svc.cluster.local", "served": site["served"]}
+        assert site == row | {
+            "service_host": "shop.default.svc.cluster.local",
+            "served": site["served"],
+            "problems": site["problems"],
+        }
+
+
+IN_USE = "listener 0.0.0.0_443: cannot listen on :443: Address already in use; stop it; listener 0.0.0.0_9: other"
+
+
+@pytest.mark.parametrize("source", ["command", "label"])
+def test_a_site_that_is_not_served_says_why(source: str) -> None:
+    store = Store()
+    store.publish("shop", "acme.com")
+    store.publish("web", "http://plain.com")
+    rows = [attrs.evolve(row, origin=HOST_LABEL_FILE) if source == "label" else row for row in store.planner().rows]
+
+    def problems(nodes: NodesResponse, *summaries: InstanceSummary) -> list[str]:
+        sites = sites_view(rows, nodes, [], 0, summaries)["sites"]
+        assert [(site["source"], site["certificate"]) for site in sites] == [(source, "ACME"), (source, "")]
+        return [", ".join("{state}: {problem}".format(**each) for each in site["problems"]) for site in sites]
+
+    in_use = "at the gateway gateway-0: cannot listen on :443: Address already in use; stop it"
+    absent = AbsentNode("gateway-0", "istio-system", "gateway", "its connection has ended")
+    assert problems(with_gateway()) == ["", ""]
+    assert problems(with_gateway(IN_USE)) == [f"error: {in_use}", ""]
+    assert problems(with_gateway(IN_USE, "")) == [f"warning: {in_use}", ""]
+    for stopped in (NodesResponse(()), attrs.evolve(with_gateway(), absent=(absent,))):
+        assert problems(stopped) == ["error: no gateway is connected"] * 2
+    assert problems(NodesResponse((), incomplete=("b",))) == ["warning: it is unknown whether a gateway runs"] * 2
+    down = InstanceSummary("web.default.svc.cluster.local", "error", "no instance works", "")
+    assert problems(with_gateway(), down) == ["", "error: web:80: no instance works"]

@@ -12,6 +12,7 @@ import threading
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
+from urllib.parse import parse_qsl
 
 import attrs
 
@@ -24,18 +25,20 @@ from meshd.analysis.sites.view import sites_view
 from meshd.config.documents.publish import CertificateFiles
 from meshd.config.model.findings import Finding
 from meshd.control.api.operator.console import static_response
+from meshd.control.api.operator.request_views import request_path
 from meshd.control.api.requests import Response
 from meshd.control.health.verdict import Facts, build_verdict
 from meshd.net.http.headers import Headers
 from meshd.protocol.messages.health import HealthResponse, Line
 from meshd.protocol.messages.operator import ChangeResponse, FindingRow, ObjectChange
-from meshd.protocol.messages.proxy import CertificateStatus, NodesResponse, write
+from meshd.protocol.messages.proxy import CertificateStatus, NodesResponse, read, write
+from meshd.protocol.messages.recorder import TapResponse
 from meshd.protocol.messages.rollouts import RolloutRow, RolloutsResponse
 from meshd.units import DAYS
-from tests.control.console.meshes import FINDINGS, MESHES, NODES, NOW, REQUESTS, ROUTES, with_routes
+from tests.control.console.meshes import FINDINGS, MESHES, NODES, NOW, REQUESTS, ROUTES, console_graph, with_routes
 from tests.support.builders.analysis import HOST as REVIEWS
 from tests.support.builders.analysis import described_configuration
-from tests.support.builders.sites import Store
+from tests.support.builders.sites import Store, with_gateway
 from tests.support.system.http import Handler, ThreadedServer
 
 WORLD = described_configuration()
@@ -47,6 +50,8 @@ class FakeControl(ThreadedServer):
     def __init__(self, answers: dict[str, tuple[int, Any]]) -> None:
         super().__init__(ConsoleHandler)
         self.answers = answers
+        self.recorded: dict[str, Any] = {}
+        """Responses of a real control plane, by path with query."""
         self.credential = ""
         """Without which nobody is told anything; "" for none."""
         self.editor = ""
@@ -83,15 +88,22 @@ class ConsoleHandler(Handler):
 
     def do_POST(self) -> None:
         body = json.loads(self.rfile.read(int(self.headers["content-length"])))
-        self.send(self.told(self.path, body))
+        self.send(self.told(self.path.partition("?")[0], body))
 
     def told(self, path: str, body: Any) -> Response:
-        self.server.asked.append((self.command, self.path, body))
+        self.server.asked.append((self.command, self.path if body is None else path, body))
         missing = (404, {"code": "not_found", "message": f"nothing at {path}"})
         bearer = (self.headers["authorization"] or "").removeprefix("Bearer ")
         status, value = self.server.refusal(path, bearer) or self.server.answers.get(path, missing)
         if callable(value):
             value = value(body)
+        query = dict(parse_qsl(self.path.partition("?")[2]))
+        if self.server.recorded and path == "/debug/graph":
+            value = self.server.recorded[self.path]
+        elif status == 200 and path == "/debug/graph":
+            value = console_graph(value, query)
+        elif status == 200 and query.get("view") == "hops":
+            value = request_path(read(TapResponse, json.dumps(value).encode(), lenient=True), body["id"])
         plain = isinstance(value, dict | list)
         return Response(status, json.dumps(value).encode() if plain else write(value))
 
@@ -152,7 +164,7 @@ def published() -> dict[str, Any]:
         ),
         CertificateStatus("automatic", "ok", hosts=("shop.example.com",), expiry=NOW + 60 * DAYS, automatic=True),
     )
-    return sites_view(store.planner().rows, NodesResponse((), certificates=certificates), (), NOW)
+    return sites_view(store.planner().rows, attrs.evolve(with_gateway(), certificates=certificates), (), NOW)
 
 
 def explained(body: Any) -> Any:

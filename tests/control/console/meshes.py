@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import json
+from collections.abc import Mapping
 from random import Random
 from typing import Any
 
@@ -12,9 +13,14 @@ import attrs
 from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import Origin
+from meshd.control.graph.api import matching_services
+from meshd.control.graph.builder import service_of
+from meshd.control.graph.figures import LastHour, loads, service_calls
 from meshd.control.graph.routes import RouteTable, RouteTraffic
+from meshd.grouping import grouped
 from meshd.protocol.messages.operator import Event, GraphEdge, GraphNode, GraphResponse, InstanceTraffic, Minute
-from meshd.protocol.messages.proxy import NodesResponse, NodeStatus, write
+from meshd.protocol.messages.proxy import NodesResponse, NodeStatus, read, write
+from tests.support.builders.graphs import SECONDS, measured
 
 NOW = 1_797_750_000
 DOMAIN = "svc.cluster.local"
@@ -243,6 +249,29 @@ def with_routes(graph: GraphResponse, routes: RouteTable) -> dict[str, Any]:
     lists = {"instances": INSTANCES, "events": EVENTS}
     rows = {name: [json.loads(write(row)) for row in own] for name, own in lists.items()}
     return {**json.loads(write(graph)), "routes": json.loads(write(routes)), **rows}
+
+
+def console_graph(answer: GraphResponse | dict[str, Any], query: Mapping[str, str]) -> dict[str, Any]:
+    """The response to ``GET /debug/graph?services=1`` about a mesh with these edges."""
+    plain = answer if isinstance(answer, dict) else json.loads(write(answer))
+    graph = read(GraphResponse, json.dumps(plain).encode(), limit=2**30, lenient=True)
+    parts, matches = measured(graph), matching_services(query.get("routes", ""), graph.nodes)
+    names = {each.id: service_of(each) for each in graph.nodes}
+    incoming = [each for each in graph.edges if [names[each.target]] == matches]
+    charted = [each for each in incoming if query.get("caller") in (None, names[each.source])]
+    by_time = grouped((minute.at, minute) for each in charted for minute in each.minutes)
+    minutes = [
+        attrs.evolve(same[0], requests=sum(each.requests for each in same), errors=sum(each.errors for each in same))
+        for _, same in sorted(by_time.items())
+    ]
+    lists = {
+        "services": loads(parts, SECONDS, by_service=True),
+        "loads": loads(parts, SECONDS),
+        "calls": service_calls(parts, SECONDS),
+        "edges": incoming,
+    }
+    written = {name: [json.loads(write(each)) for each in items] for name, items in lists.items()}
+    return {**plain, **written, "matches": matches, "hour": json.loads(write(LastHour.of(minutes)))}
 
 
 def seen(workload: str, way: str, ago: float, **others: Any) -> dict[str, Any]:

@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-import json
 from typing import Any
 
 import attrs
 import pytest
 
 from meshd.protocol.messages.health import INCIDENTS, TRAFFIC, HealthResponse, Line
-from meshd.protocol.messages.proxy import write
 from tests.control.console.fake import FakeControl
-from tests.control.console.meshes import MESHES, NOW, bookinfo, edge, node, reported
+from tests.control.console.meshes import MESHES, NOW, bookinfo, console_graph, edge, node, reported
 from tests.control.console.pages import RATINGS, REVIEWS, advance
 from tests.support.system.browser import PHONE, Open
 from tests.support.system.http import fetch
@@ -186,7 +184,7 @@ def test_a_filter_leaves_a_service_and_its_neighbours(look: Open) -> None:
 @pytest.mark.sample(1)
 def test_nothing_covers_anything(look: Open, mesh: str, down: bool) -> None:
     page = look("table")
-    placed: list[Any] = page.evaluate(PLACES, [json.loads(write(MESHES[mesh])), down])
+    placed: list[Any] = page.evaluate(PLACES, [console_graph(MESHES[mesh], {}), down])
     assert len(placed) > 5
     for at, one in enumerate(placed):
         for other in placed[:at]:

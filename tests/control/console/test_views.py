@@ -216,7 +216,7 @@ def test_a_service_shows_the_traffic_of_each_route(look: Open, control: FakeCont
     routes.get_by_role("row", name="GET /reviews/* 9.8/s 16% 0% 4\u20138 ms 32\u201364 ms").wait_for()
     routes.get_by_role("row", name="All other routes").wait_for()
     assert routes.locator(".hint .fair").count() == 0
-    assert any(path.endswith("&routes=reviews.default.svc.cluster.local") for _, path, _ in control.asked)
+    assert any("&routes=reviews.default.svc.cluster.local" in path for _, path, _ in control.asked)
 
     def show(table: RouteTable, text: str) -> None:
         control.answers["/debug/graph"] = (200, with_routes(MESHES["failing"], table))
@@ -224,11 +224,11 @@ def test_a_service_shows_the_traffic_of_each_route(look: Open, control: FakeCont
         page.get_by_text(text).wait_for()
 
     first = ROUTES.rows[0]
-    show(RouteTable((attrs.evolve(first, path="/<b>x</b>"),)), "GET /<b>x</b>")
+    show(RouteTable((attrs.evolve(first, path="/<b>x</b>"),), coverage=0.8), "GET /<b>x</b>")
     page.get_by_text("These rows cover only 80% of the requests.").wait_for()
-    show(RouteTable((attrs.evolve(first, rate=12.3, errors=0.0),)), "The totals have more errors")
+    show(RouteTable((attrs.evolve(first, rate=12.3, errors=0.0),), lacks_errors=True), "The totals have more errors")
     show(RouteTable((), undelivered=attrs.evolve(first, rate=12.3, p50_range_ms=())), "Not delivered")
-    show(RouteTable(()), "No paths were reported.")
+    show(RouteTable((), coverage=0.0), "No paths were reported.")
 
 
 def test_destinations_are_shown_as_tap_prints_them(look: Open, control: FakeControl) -> None:
@@ -314,7 +314,11 @@ def test_requests_are_for_editors_and_live(look: Open, control: FakeControl) -> 
 def test_the_story_of_a_request(look: Open, control: FakeControl) -> None:
     page = look("requests/88875c58")
     page.get_by_role("heading", name="GET reviews:9080").wait_for()
-    assert page.locator(".who").all_inner_texts() == ["reviews-v2 inbound", "reviews-v2 outbound", "ratings-v1 inbound"]
+    assert page.locator(".who").all_inner_texts() == [
+        "1. reviews-v2 inbound",
+        "2. reviews-v2 outbound",
+        "3. ratings-v1 inbound",
+    ]
     page.locator("summary", has_text="reviews-v2 out").click()
     opened = page.locator("details[open]", has_text="reviews-v2 out")
     assert "10.0.0.4:9080, mutual TLS; it responded in 2 ms" in opened.inner_text()

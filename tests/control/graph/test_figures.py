@@ -109,7 +109,7 @@ def test_the_moments_of_reports_invent_no_caller_and_hide_none(has_strangers: bo
     for second in range(1, 900):
         now, burst = START + second, chance.choice([0, 0, 0, 1, 40])
         unreported.update({WEB: burst, V1: burst + 2 * has_strangers})
-        for node in last:
+        for node in (WEB, V1):
             if now - last[node] >= chance.choice([4, 5]):
                 each = row(CLIENT, V1, unreported[node]) if node is WEB else row(SERVER, None, unreported[node])
                 reports.add(node.id, node, Signals(now - last[node], (each,)), now)

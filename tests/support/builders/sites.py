@@ -14,6 +14,7 @@ from meshd.config.documents.publish import Destination, resources_text
 from meshd.config.documents.starter import starter_files
 from meshd.config.yaml.parser import read_values
 from meshd.protocol.messages.operator import ObjectRow
+from meshd.protocol.messages.proxy import GatewayNode, NodesResponse, NodeStatus
 
 USERS = ("admin:{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=",)
 ISTIO = "networking.istio.io/v1"
@@ -75,3 +76,13 @@ class Store:
 
     def specs(self, kind: str) -> list[dict]:
         return [each["spec"] for each in self.resources.values() if each["kind"] == kind]
+
+
+def with_gateway(*reasons: str) -> NodesResponse:
+    """A mesh with one ingress gateway, or with one for each of these problems."""
+    names = [(f"gateway-{number}", "istio-system", "gateway") for number in range(len(reasons) or 1)]
+    nodes = (
+        NodeStatus(*name, "gateway", "", "", "SYNCED", "1", "1", reason, 1.0, 0.0, healthy=True, release="")
+        for name, reason in zip(names, reasons or [""], strict=True)
+    )
+    return NodesResponse(tuple(nodes), gateways=tuple(GatewayNode(*name, ("istio=ingressgateway",)) for name in names))
