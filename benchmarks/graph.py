@@ -94,7 +94,19 @@ async def main(proxies: int) -> None:
     clock = Clock()
     nodes = make_nodes(clock)
     publisher: Publisher[Any, Any] = Publisher(lambda *_: None, lambda *_: None)  # type: ignore[arg-type, return-value]
-    polling = ProxyApi(publisher, nodes, epoch="", bundle_version=str, secrets=lambda *_: None, limits=PollLimits())
+    polling = ProxyApi(
+        publisher,
+        nodes,
+        epoch="",
+        bundle_version=str,
+        secrets=lambda *_: None,
+        limits=PollLimits(),
+        refusal=lambda _: "",
+        record=lambda *_, **__: None,
+        check_secrets=None,
+        calls=bytes,
+        may_send_bundle=bool,
+    )
     calls = CallReports()
     inventory = inventory_of(nodes, calls, clock)
     activity, downtimes = activity_of(nodes, calls, inventory, clock), DowntimeWatch(inventory, calls, clock)

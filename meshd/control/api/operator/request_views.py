@@ -15,7 +15,7 @@ from meshd.control.api.requests import Refusal
 from meshd.control.registry.status import named_nodes, workload_of
 from meshd.grouping import grouped
 from meshd.protocol.messages.graph import NOT_SENT
-from meshd.protocol.messages.recorder import MAX_TAP_REQUESTS, TappedRequest, TapRequest, TapResponse
+from meshd.protocol.messages.recorder import MAX_TAP_REQUESTS, ProxyTapResult, TappedRequest, TapRequest, TapResponse
 from meshd.telemetry.calls.hops import Hop, HopNode, build_tree, has_failed
 
 MAX_LISTED_IDS: Final = 20
@@ -75,11 +75,11 @@ def with_failed_calls(
     own: list[TapResponse], everything: TapResponse, hosts: Collection[str], limit: int
 ) -> TapResponse:
     """Return the requests in ``own``, and those of ``everything`` that another proxy has sent to the hosts in vain."""
-    listed = {(proxy.namespace, proxy.name) for response in own for proxy in response.proxies}
+    listed = {_name(proxy) for response in own for proxy in response.proxies}
     callers = tuple(
         attrs.evolve(proxy, requests=tuple(each for each in proxy.requests if _is_failed_call(each, hosts)))
         for proxy in everything.proxies
-        if (proxy.namespace, proxy.name) not in listed
+        if _name(proxy) not in listed
     )
     merged = merge_taps([*own, attrs.evolve(everything, proxies=callers)], limit)
     return attrs.evolve(everything, proxies=merged.proxies, more=merged.more)
@@ -95,12 +95,10 @@ def _is_failed_call(request: TappedRequest, hosts: Collection[str]) -> bool:
 
 def request_path(response: TapResponse, prefix: str) -> dict[str, Any]:
     """Return the hops of the request or trace whose ID begins with a text. If there are several, only their IDs."""
-    proxies = {
-        f"{proxy.namespace}/{proxy.name}": attrs.asdict(attrs.evolve(proxy, requests=())) for proxy in response.proxies
-    }
+    proxies = {_name(proxy): attrs.asdict(attrs.evolve(proxy, requests=())) for proxy in response.proxies}
     by_id = grouped(
-        (each.id if each.id.startswith(prefix) else each.trace, Hop(name, attrs.asdict(each)))
-        for name, proxy in zip(proxies, response.proxies, strict=True)
+        (each.id if each.id.startswith(prefix) else each.trace, Hop(_name(proxy), attrs.asdict(each)))
+        for proxy in response.proxies
         for each in proxy.requests
     )
     ids = [prefix] if prefix in by_id else list(by_id)
@@ -114,6 +112,10 @@ def request_path(response: TapResponse, prefix: str) -> dict[str, Any]:
         "older": response.older,
         "not_recording": [attrs.asdict(each) for each in response.not_recording],
     }
+
+
+def _name(proxy: ProxyTapResult) -> str:
+    return f"{proxy.namespace}/{proxy.name}"
 
 
 def _in_call_order(hops: Collection[Hop]) -> Iterator[HopNode]:
