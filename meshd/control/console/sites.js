@@ -26,7 +26,7 @@ const siteTable = (rows, now) => table({ name: "Published sites", rows, key: (si
   ["Certificate", certificate],
   ["Expires", (site) => site.served?.expiry > 0 && expiry(site.served.expiry, now), (site) => site.served?.expiry],
   ["Password", (site) => named(site.password)],
-  ["Options", (site) => Boolean(site.options) && site.options.split(/ (?=--)/).map((option) => h("div.code.proxy", {}, named(option)))],
+  ["Options", (site) => Boolean(site.options) && site.options.split(/ (?=--)/).map((option) => h("div.code.proxy", {}, prose(option)))],
 ] });
 
 /** A browser cannot open a wildcard. */
