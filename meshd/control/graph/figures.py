@@ -78,7 +78,8 @@ class _Total(NamedTuple):
         return cls(", ".join(sorted(protocols - {_TCP} or protocols)), calls, requests, connections)
 
     @property
-    def count(self) -> int:
+    def size(self) -> int:
+        """The number of calls."""
         return self.calls.get(REQUESTS, 0)
 
     @property
@@ -86,7 +87,7 @@ class _Total(NamedTuple):
         return self.requests.get(BYTES, 0) + self.connections.get(BYTES, 0)
 
     def share(self, counter: int) -> float:
-        return min(1.0, self.calls.get(counter, 0) / self.count) if self.count else 0.0
+        return min(1.0, self.calls.get(counter, 0) / self.size) if self.size else 0.0
 
     def average(self, counter: int, seconds: float) -> float:
         return round((self.requests.get(counter, 0) + self.connections.get(counter, 0)) / seconds, 1)
@@ -141,7 +142,7 @@ def traffic(source: str, target: str, parts: Sequence[Measured], seconds: float)
         source=source,
         target=target,
         protocol=total.protocol,
-        rate=total.count / seconds,
+        rate=total.size / seconds,
         errors=total.share(ERRORS),
         p50_ms=_quantile(total.requests, 0.5),
         p90_ms=_quantile(total.requests, 0.9),
@@ -184,7 +185,7 @@ def loads(parts: Sequence[Measured], seconds: float, *, by_service: bool = False
         yield Load(
             id=name,
             protocol=received.protocol,
-            rate=received.count / seconds,
+            rate=received.size / seconds,
             errors=received.share(ERRORS),
             p50_ms=_quantile(received.requests, 0.5),
             p99_ms=_quantile(received.requests, 0.99),
@@ -196,7 +197,7 @@ def loads(parts: Sequence[Measured], seconds: float, *, by_service: bool = False
             waiting_connections=received.average(WAITING, seconds),
             wait_p50_ms=_quantile(received.connections, 0.5),
             wait_p99_ms=_quantile(received.connections, 0.99),
-            sent_rate=sent.count / seconds,
+            sent_rate=sent.size / seconds,
         )
 
 
@@ -225,7 +226,7 @@ def minutes_of(edges: Sequence[ReportedGraphEdge], now: float, hour: Window) -> 
         if total.calls:
             yield Minute(
                 at=number * MINUTE,
-                requests=total.count,
+                requests=total.size,
                 errors=total.calls.get(ERRORS, 0),
                 p50_ms=_quantile(total.requests, 0.5),
                 p99_ms=_quantile(total.requests, 0.99),

@@ -51,6 +51,10 @@ async def test_operators_see_what_proxies_tell(control: RunningControl, autojump
     plain = json.loads(body)
     assert [each["rate"] for each in plain["edges"]] == [50 / 60]
     assert "minutes" not in plain["edges"][0]
+    assert "gaps" not in plain
+    _, body = await ask_operators(control, "/debug/graph?seconds=600")
+    (gap,) = json.loads(body)["gaps"]
+    assert gap.startswith("the control plane has data for the last 6")
 
 
 @pytest.mark.slow
