@@ -74,7 +74,7 @@ const POLICY = /ns\[([^\]]*)\]-policy\[([^\]]*)\]/g;
 const SPECIAL = /\b(?:BlackHole|Passthrough|InboundPassthrough)Cluster\b/g;
 const SPECIALS = { BlackHoleCluster: "no destination", PassthroughCluster: "the original destination", InboundPassthroughCluster: "the application's original port" };
 
-const destination = (_, port, subset, host) => (host ? `${host} port ${port}${subset ? `, subset ${subset}` : ""}` : `the application at port ${port}`);
+const destination = (_, port, subset, host) => (host ? `${host} port ${port}${subset ? `, subset ${subset}` : ""}` : `the application${port === "80" ? "" : ` at port ${port}`}`);
 
 /** A text with Istio's names of clusters, server names and policies as `meshd tap` prints them (`cluster_text` in names.py). */
 export const readable = (text) =>

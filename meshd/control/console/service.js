@@ -47,10 +47,11 @@ export const service = ([id = ""]) => ({
 
 /** The incident of a service, and the other lines of the mesh's health that are about it. */
 function problems(box, lines) {
-  const own = lines.filter((line) => line.service === box.id && (line.state !== "ok" || hasEnded(line)));
+  const isAbout = ({ service: id, services: names = [] }) => id === box.id || names.some((name) => box.host.startsWith(`${name}.`));
+  const own = lines.filter((line) => isAbout(line) && (line.state !== "ok" || hasEnded(line)));
   // The link of an entry would lead to this page.
   return own.length > 0 && h("section.verdict", { "data-key": "problems", "aria-label": "Problems of this service", tabindex: "0" },
-    h("ul", { "data-rows": true }, own.map((line) => entry({ ...line, service: "" }))));
+    h("ul", { "data-rows": true }, own.map((line) => entry({ ...line, service: "", services: [] }))));
 }
 
 function candidates(found) {

@@ -103,8 +103,9 @@ function noProblems(lines) {
   return h("p.healthy", {}, icon("ended"), text);
 }
 
-/** The link from a line to the page of its service. */
-export const subjectLink = ({ service }) => Boolean(service) && [" ", h("a.subject", { href: serviceAddress(service) }, "Details", h("span.unseen", {}, ` of ${service}`))];
+/** The links from a line to the pages of its services. */
+export const subjectLink = ({ service, services = [] }) => (service ? [service] : services).map((name, _, all) =>
+  [" ", h("a.subject", { href: serviceAddress(name) }, all.length > 1 ? name : ["Details", h("span.unseen", {}, ` of ${name}`)])]);
 
 export function entry(line) {
   const { word, style, symbol } = levelOf(line);

@@ -97,12 +97,12 @@ def test_preview_lists_only_changed_resources(look: Open, control: FakeControl) 
     page.get_by_role("heading", name="No resources would change").wait_for()
 
 
-def test_a_path_is_sent_encoded_and_a_cut_list_says_so(look: Open, control: FakeControl) -> None:
+def test_a_path_is_sent_and_a_cut_list_says_so(look: Open, control: FakeControl) -> None:
     control.answers["/debug/requests"] = (200, REQUESTS | {"more": True})
     page = look("requests")
     choose(page, {"Path": "/büch%20er"})
     settle(page)
-    assert last_body(control, "/debug/requests")["path"] == "/b%C3%BCch%20er"
+    assert last_body(control, "/debug/requests")["path"] == "/büch%20er"
     assert page.locator(".partial").count() == 1
 
 
