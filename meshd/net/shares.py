@@ -31,14 +31,14 @@ class Slots:
     """Counts the slots of a pool. The fewer are free, the fewer one user may hold."""
 
     def __init__(self, capacity: int) -> None:
-        self._capacity = capacity
+        self.capacity = capacity
         self._held: dict[str, int] = {}
         self.used = 0
 
-    def take(self, user: str) -> bool:
-        """Take a slot. False if the user is refused."""
+    def take(self, user: str, reserved: int = 0) -> bool:
+        """Take a slot. False if the user is refused. ``reserved``: so many free slots are only for other users."""
         held = self._held.get(user, 0)
-        if is_share_used(held, self._capacity - self.used):
+        if is_share_used(held, self.capacity - self.used - reserved):
             return False
         self._held[user] = held + 1
         self.used += 1
@@ -50,7 +50,7 @@ class Slots:
 
     def is_refusing(self) -> bool:
         """Whether the largest user would be refused."""
-        return is_share_used(max(self._held.values(), default=0), self._capacity - self.used)
+        return is_share_used(max(self._held.values(), default=0), self.capacity - self.used)
 
     def release(self, user: str) -> None:
         """Return a slot."""

@@ -154,9 +154,13 @@ def _external_name(exchange: RoutedExchange, destination: Address) -> str:
     return exchange.config.external_name(destination)
 
 
-def dns_error(cause: str, *, is_unavailable: bool) -> UpstreamError:
+def dns_error(exchange: RoutedExchange, cause: str, *, is_unavailable: bool) -> UpstreamError:
     """The error for a name without an address. ``is_unavailable``: DNS did not say that the name does not exist."""
     hint = "check the name, and the DNS servers in /etc/resolv.conf" if is_unavailable else None
+    intercepts = exchange.config.intercepts
+    if intercepts is not None and (namespace := intercepts.only_namespace):
+        # It knows no services of other namespaces, so it has asked DNS for them.
+        hint = f"an intercept can call only the services of the namespace {namespace}, and hosts outside the mesh"
     return UpstreamError("dns resolution failure", ResponseFlag.DNS_FAILURE, cause=cause, hint=hint)
 
 
@@ -175,7 +179,7 @@ async def _host_for_name(exchange: RoutedExchange, upstream: PassthroughUpstream
     if scope.cancelled_caught:
         cause = f"DNS did not answer within {timeout:g} s"
         is_unavailable = True
-    raise dns_error(f"{name}: {cause}", is_unavailable=is_unavailable)
+    raise dns_error(exchange, f"{name}: {cause}", is_unavailable=is_unavailable)
 
 
 async def passthrough_host(exchange: ProxyExchange, upstream: PassthroughUpstream) -> Host:
@@ -233,5 +237,5 @@ async def _resolve(exchange: ProxyExchange, name: str, upstream: PassthroughUpst
             is_unavailable = isinstance(error, DnsUnavailable)
     if not addresses:
         cause = f"{name}: {cause}{similar_services_hint(exchange.config.clusters_like(name), name)}"
-        raise dns_error(cause, is_unavailable=is_unavailable)
+        raise dns_error(exchange, cause, is_unavailable=is_unavailable)
     return addresses

@@ -10,7 +10,6 @@ import os
 import secrets
 import signal
 import sys
-import tempfile
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
@@ -34,6 +33,7 @@ from meshd.app.proxy.sources.abc import SnapshotSource
 from meshd.app.proxy.sources.control import NodeIdentity, create_control_source
 from meshd.app.proxy.start import ProxyProgram
 from meshd.app.proxy.status import ProxyStatus
+from meshd.app.proxy.tunnels import log_tunnel_problem
 from meshd.app.settings import (
     AUTO_UPSTREAM,
     Application,
@@ -97,6 +97,7 @@ class InterceptRole(SidecarRole):
         request, operator = intercept.request, intercept.plan.operator
         digest = mark_digest(operator, intercept.mark.encode())
         self.node = str(InterceptName(request.service, operator, digest))
+        self._has_ended = False
         assert self.ports.inbound is not None
         assert settings.upstream is not None
         self._registration = Registration(
@@ -112,13 +113,37 @@ class InterceptRole(SidecarRole):
         settings, workload = self.settings, self.settings.workload
         assert self.tunnels is not None
         self.tunnels.join(settings.control, self.node)
-        identity = NodeIdentity(workload.namespace, workload.service_account, self.node, self.state, self._registration)
+        # Without a state directory, a killed command leaves no private key behind.
+        identity = NodeIdentity(workload.namespace, workload.service_account, self.node, None, self._registration)
         source = create_control_source(settings.control, identity, settings, parts, inbound=self.ports.inbound)
         source.agent.credential_headers = bearer_headers(settings.control.token)
+        self.tunnels.on_problem = partial(self._report_tunnel, source, parts.status)
         return source
 
+    def _report_tunnel(self, source: SnapshotSource, status: ProxyStatus, problem: str) -> None:
+        """Marked requests arrive exactly while a tunnel is open, because a gateway closes that of an ended lease."""
+        assert self.tunnels is not None
+        if not status.accepts_traffic.is_set():
+            log_tunnel_problem(problem)
+            return
+        has_ended = not self.tunnels.client.count
+        if has_ended == self._has_ended or self.tunnels.client.is_leaving:
+            return
+        self._has_ended = has_ended
+        if has_ended:
+            agent_status = source.agent_status()
+            reason = (agent_status and agent_status.problem) or problem
+            _tell(f"The intercept has ended: {reason}. Marked requests go to the real service until it is back.")
+        else:
+            _tell("The intercept is back, with the same mark.")
 
-def create_sidecar(intercept: InterceptSettings, state: Path) -> ProxyProgram[SidecarRole]:
+
+def _tell(*lines: str) -> None:
+    """These lines bypass the log, which shows only warnings, and must not have the mark."""
+    print(*lines, sep="\n", file=sys.stderr, flush=True)  # noqa: T201
+
+
+def create_sidecar(intercept: InterceptSettings) -> ProxyProgram[SidecarRole]:
     """A sidecar that is not running yet. It listens only on loopback, at free ports."""
     settings = SidecarSettings(
         control=intercept.control,
@@ -132,7 +157,6 @@ def create_sidecar(intercept: InterceptSettings, state: Path) -> ProxyProgram[Si
         admin=_OFF,
         health=_OFF,
         stats=_OFF,
-        state=state,
         drain_timeout=DRAIN_TIMEOUT,
         logging=Logging(level="warning", access_log="off"),
     )
@@ -167,7 +191,7 @@ class _InterceptProgram:
 
             def on_ready() -> None:
                 start_scope.deadline = float("inf")
-                print(*instructions(self.intercept), sep="\n", file=sys.stderr, flush=True)  # noqa: T201 - no log may have the mark
+                _tell(*instructions(self.intercept))
                 for number in (signal.SIGINT, signal.SIGQUIT):
                     if callable(handler := signal.getsignal(number)):
                         signal.signal(number, partial(_unless_typed, handler))
@@ -212,8 +236,8 @@ def run(intercept: InterceptSettings, command: Sequence[str]) -> int:
     if intercept.upstream is None:
         select_search()
     application = Application(tuple(command), _variables, intercept.urls, stops_with_interrupt=True)
-    with tempfile.TemporaryDirectory(prefix="meshd-intercept-") as state, stdout_for_application() as stdout:
-        sidecar = create_sidecar(intercept, Path(state))
+    with stdout_for_application() as stdout:
+        sidecar = create_sidecar(intercept)
         runner = ApplicationRunner(sidecar, sidecar, application, os.environ, propagation_time=0.0, stdout=stdout)
         runtime.run(_InterceptProgram(runner, intercept), sidecar.settings.logging)
     return runner.code

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import math
+from collections.abc import Callable
 from typing import Final
 
 import attrs
@@ -19,7 +20,6 @@ from meshd.errors import ProblemKind, RuntimeProblem
 from meshd.net.abc import Network
 from meshd.net.address import Address
 from meshd.net.owners import run_job
-from meshd.net.sniffing import ClientHello
 from meshd.protocol.messages.proxy import Registration
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.tunnels.gateway import RETURN_TIME, TunnelServer
@@ -38,16 +38,22 @@ NOT_ACCEPTED: Final = (
 )
 
 
+def log_tunnel_problem(problem: str) -> None:
+    """Log why a tunnel is missing; "" when all work again."""
+    logger.log(logging.WARNING if problem else logging.INFO, "%s", problem or "the tunnel works again")
+
+
 class SidecarTunnels:
     """The ``Tunnels`` of a sidecar."""
 
     def __init__(self, settings: SidecarSettings, network: Network, instance: Instance) -> None:
         self._settings = settings
         self.client = TunnelClient(network, self._find_destination, instance.note_interruption)
+        self.on_problem: Callable[[str], None] = log_tunnel_problem
         self._has_snapshot = False
         instance.tunnel_problem = NOT_OPEN
 
-    def _find_destination(self, port: int, _hello: ClientHello) -> Address | None:
+    def _find_destination(self, port: int) -> Address | None:
         if not self._settings.captured:
             return None
         advertised = self._settings.advertise
@@ -81,7 +87,7 @@ class SidecarTunnels:
             is_due = not problem or trio.current_time() >= report_at
             if is_due and problem != reported:
                 reported = problem
-                logger.log(logging.WARNING if problem else logging.INFO, "%s", problem or "the tunnel works again")
+                self.on_problem(problem)
                 parts.status.diagnostics.set_problem(RuntimeProblem(ProblemKind.TUNNEL, "--tunnel", problem))
             with trio.move_on_at(math.inf if is_due else report_at):
                 await changed.wait()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 import attrs
@@ -12,7 +12,7 @@ from meshd.config.compiler.inbound import InboundPolicies, SnapshotPart, compile
 from meshd.config.compiler.view import ProxyView
 from meshd.config.model.discovery.tunnels import TunnelRoute
 from meshd.config.model.hosts import service_host
-from meshd.config.model.intercepts import InterceptLease
+from meshd.config.model.intercepts import InterceptLease, allows_intercepts
 from meshd.config.model.proxy import spiffe_id
 from meshd.protocol.messages.intercepts import InterceptName
 from meshd.protocol.snapshot import names
@@ -36,9 +36,10 @@ TUNNEL_LIMITS: Final = ConnectionLimits(connect_timeout=3 * SECONDS, idle_timeou
 """A dead link fails the handshake of a new connection, so that even a POST can go to the real application instead."""
 
 
-def with_intercepts(half: SnapshotHalf, view: ProxyView) -> SnapshotHalf:
-    """A proxy's own part with the intercepts that it must know."""
+def with_intercepts(half: SnapshotHalf, view: ProxyView, own_labels: Iterable[tuple[str, str]]) -> SnapshotHalf:
+    """A proxy's own part with the intercepts that it must know. ``own_labels`` lacks those of its WorkloadGroup."""
     scope, snapshot = view.scope, half.snapshot
+    may_divert = allows_intercepts(own_labels) or scope.namespace in view.mesh.intercept_namespaces
     intercepts = list(_own_intercept(view))
     clusters: list[Cluster] = []
     groups: list[EndpointGroup] = []
@@ -46,7 +47,8 @@ def with_intercepts(half: SnapshotHalf, view: ProxyView) -> SnapshotHalf:
         if not (view.is_gateway or lease.namespace == scope.namespace) or lease.host == scope.address:
             continue
         intercept = Intercept(lease.namespace, lease.operator, lease.digest)
-        if (diverted := _diverted_clusters(lease, view)) and (tunnels := view.mesh.tunnels) is not None:
+        diverted = _diverted_clusters(lease, view) if may_divert else ()
+        if diverted and (tunnels := view.mesh.tunnels) is not None:
             cluster, group = _tunnel_cluster(lease, tunnels.route, view)
             clusters.append(cluster)
             groups.append(group)

@@ -188,7 +188,7 @@ def _with_intercepts(
     """This is separate from ``_compile_own_part``, so that a new intercept does not compile the other parts again."""
     half, shared = _compile_with_tunnels(scope, flow)
     view = ProxyView(mesh, with_workload_group_labels(scope, mesh.workload_groups), flow)
-    return with_intercepts(half, view), shared
+    return with_intercepts(half, view, scope.labels), shared
 
 
 def _compile_with_tunnels(scope: ProxyAttributes, flow: MeshDataflow) -> tuple[SnapshotHalf, SnapshotHalf | None]:

@@ -11,7 +11,7 @@ from meshd.config.kinds.fields import Map
 from meshd.config.kinds.kubernetes import ConfigMap
 from meshd.config.model.discovery.tunnels import REGISTRATION
 from meshd.config.yaml.document import Document
-from meshd.protocol.messages.intercepts import InterceptName
+from meshd.protocol.messages.intercepts import ALLOW_LABEL, InterceptName
 from meshd.protocol.messages.proxy import CONTROL_NAMESPACE, RegisteredWorkload, read, write
 from meshd.protocol.snapshot.tunnels import tunnel_host
 
@@ -60,6 +60,16 @@ class InterceptLease:
 @attrs.frozen
 class _Leases:
     leases: tuple[InterceptLease, ...]
+
+
+def allows_intercepts(labels: Iterable[tuple[str, str]]) -> bool:
+    """Whether these labels of a Namespace or a workload open it to intercepts."""
+    return any(name == ALLOW_LABEL and value.lower() == "true" for name, value in labels)
+
+
+def open_namespaces(namespaces: Iterable[Document]) -> frozenset[str]:
+    """The names of the Namespaces that allow intercepts. Those of other clusters do not count."""
+    return frozenset(each.name for each in namespaces if not each.cluster and allows_intercepts(each.labels.items()))
 
 
 def leases_of(workloads: Iterable[RegisteredWorkload]) -> list[InterceptLease]:

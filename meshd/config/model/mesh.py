@@ -46,7 +46,7 @@ from meshd.config.model.discovery.workloads import Backend, Backends
 from meshd.config.model.gateway_api.conversion import translate
 from meshd.config.model.gateway_api.infrastructure import account, is_deployed
 from meshd.config.model.hosts import is_visible
-from meshd.config.model.intercepts import InterceptLease, read_leases
+from meshd.config.model.intercepts import InterceptLease, open_namespaces, read_leases
 from meshd.config.model.mixer.rules import MIXER_POLICY_KINDS, Mixer
 from meshd.config.model.nginx.result import Conversion, NginxIngresses
 from meshd.config.model.proxy import Groups
@@ -198,6 +198,8 @@ class Mesh:
     tunnels: MeshTunnels | None = None
     """None while no sidecar has a tunnel."""
     intercepts: tuple[InterceptLease, ...] = ()
+    intercept_namespaces: frozenset[str] = frozenset()
+    """The namespaces whose label allows intercepts of all their workloads."""
     home: str = ""
     """The name of the control plane's cluster; "" if it is in none."""
     clusters: frozenset[str] = frozenset()
@@ -271,6 +273,7 @@ class Mesh:
             nginx=nginx.additions,
             tunnels=mesh_tunnels(kinds.get("ConfigMap", ())),
             intercepts=read_leases(kinds.get("ConfigMap", ())),
+            intercept_namespaces=open_namespaces(kinds.get("Namespace", ())),
             secrets=ca_config_maps(kinds.get("ConfigMap", ()))
             | inline_users(extensions)
             | {(each.namespace, each.name): each.resource for each in kinds.get("Secret", ())},

@@ -6,16 +6,17 @@ lease ends within one renewal when the credential or the permission does.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from typing import Final, NoReturn
 
 import attrs
+import trio
 
 from meshd.config.kinds.conversion import suggestion
 from meshd.config.model.discovery.services import HTTP_PORT, Service
 from meshd.config.model.hosts import service_host
-from meshd.config.model.intercepts import InterceptLease, leases_of
+from meshd.config.model.intercepts import InterceptLease
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.control.api.operator.credentials import OperatorAuthenticator
@@ -37,9 +38,10 @@ from meshd.control.intercepts.permission import diversion_problem, find_namespac
 from meshd.control.intercepts.sites import site_urls
 from meshd.control.peers.table import Peers
 from meshd.control.publisher import Publisher
-from meshd.control.registry.proxies import Nodes
+from meshd.control.registry.proxies import DEBOUNCE_DELAY, Nodes
 from meshd.control.registry.status import Node, NodeKey
-from meshd.protocol.messages.health import INTERCEPTS, OK, Line
+from meshd.net.shares import is_share_used
+from meshd.protocol.messages.health import INTERCEPTS, OK, RESTART_PERIOD, WARNING, Line
 from meshd.protocol.messages.intercepts import MAX_INTERCEPTS, InterceptName, InterceptPlan, InterceptRequest
 from meshd.protocol.messages.proxy import CertificateRequest, RegisteredWorkload, Registration, read, write
 
@@ -62,6 +64,8 @@ class Intercepts:
     """The other control planes, unless they exchange their registrations."""
     _started: dict[NodeKey, InterceptLease] = attrs.field(factory=dict, init=False)
     """Those whose start is in the audit log, and whose end is not."""
+    _closed_since: dict[NodeKey, float] = attrs.field(factory=dict, init=False)
+    """trio's clock, for the intercepts of the mesh whose tunnel no gateway has."""
 
     # The command.
 
@@ -79,7 +83,7 @@ class Intercepts:
         mesh, host = self._mesh(), service_host(wanted.service, wanted.namespace)
         _check_port(self._service(wanted.service, wanted.namespace), wanted.port)
         sidecars = self._sidecars(host)
-        problems = tuple(filter(None, map(diversion_problem, sidecars)))
+        problems = self._diversion_problems(sidecars, wanted.namespace)
         if len(problems) == len(sidecars):
             raise Refusal(400, "no_diversion", f"no sidecar of {target} supports intercepts; {problems[0]}")
         gateways = [node for node in self.nodes.local_and_remote if node.workload.registration.kind == "gateway"]
@@ -148,8 +152,11 @@ class Intercepts:
         assert lease is not None
         if self._started.get(key) == lease:
             return
-        if len(self._started) >= MAX_INTERCEPTS:
-            raise Refusal(429, "too_many_nodes", f"the limit of {MAX_INTERCEPTS} intercepts is reached", retry_after=30)
+        others = [each.operator for other, each in self._started.items() if other != key]
+        held = others.count(lease.operator)
+        if is_share_used(held, MAX_INTERCEPTS - len(others)):
+            text = f"the mesh has {len(others)} of at most {MAX_INTERCEPTS} intercepts, and {lease.operator} has {held}"
+            raise Refusal(429, "too_many_nodes", f"{text}: end one, `meshd check` lists them", retry_after=30)
         self._record("intercept_started", key, lease, peer=str(request.caller.peer))
         self._started[key] = lease
 
@@ -159,12 +166,23 @@ class Intercepts:
             self.publisher.wake()
 
     async def run(self) -> NoReturn:
-        """Record the intercepts that have unregistered or expired, until cancelled."""
+        """Record the intercepts that have unregistered or expired, and the closed tunnels, until cancelled."""
         while True:
-            await self.nodes.changed.wait()
+            changed = self.nodes.changed
             for key in [key for key in self._started if self.nodes.get(key) is None]:
                 has_left = self.nodes.get_recent(key) is not None
                 self._record_end(key, "the command has ended" if has_left else "its machine does not respond")
+            self._note_closed_tunnels()
+            await changed.wait()
+            await trio.sleep(DEBOUNCE_DELAY)
+
+    def _laptops(self) -> list[Node]:
+        return [node for node in self.nodes.local_and_remote if node.workload.is_intercept]
+
+    def _note_closed_tunnels(self) -> None:
+        tunnels, now = self.nodes.tunnels(), trio.current_time()
+        closed = (node.key for node in self._laptops() if not tunnels.is_open(node.workload))
+        self._closed_since = {key: self._closed_since.get(key, now) for key in closed}
 
     def _record_end(self, key: NodeKey, reason: str) -> None:
         if (lease := self._started.pop(key, None)) is not None:
@@ -214,13 +232,28 @@ class Intercepts:
         keys = (each.proxy for each in self.inventory.of(host) if each.proxy is not None and not each.is_gateway)
         return list(filter(None, (self.nodes.get(key) or self.nodes.remote.get(key) for key in keys)))
 
+    def _diversion_problems(self, sidecars: Sequence[Node], namespace: str) -> tuple[str, ...]:
+        document = find_namespace(self.nodes.documents, namespace)
+        return tuple(filter(None, (diversion_problem(each, document) for each in sidecars)))
+
     def check(self) -> Iterator[Line]:
         """Yield a line for each intercept of the mesh."""
-        for lease in leases_of(node.workload for node in self.nodes.local_and_remote):
+        self._note_closed_tunnels()
+        yield from map(self._line, sorted(self._laptops(), key=lambda node: (node.workload.namespace, node.key.name)))
+
+    def _line(self, node: Node) -> Line:
+        lease = InterceptLease.of(node.workload)
+        assert lease is not None
+        text = f"{lease.operator} intercepts the marked requests to {lease.target} (node {node.key.name})"
+        closed_since = self._closed_since.get(node.key)
+        if closed_since is None:
             sidecars = self._sidecars(service_host(lease.service, lease.namespace))
-            problems = first_details(tuple(filter(None, map(diversion_problem, sidecars))))
-            text = f"{lease.operator} intercepts the marked requests to {lease.target}"
-            yield Line(INTERCEPTS, OK, f"{text}, but not at all instances" if problems else text, problems)
+            problems = first_details(self._diversion_problems(sidecars, lease.namespace))
+            return Line(INTERCEPTS, OK, f"{text}, but not at all instances" if problems else text, problems)
+        if trio.current_time() < closed_since + RESTART_PERIOD:
+            return Line(INTERCEPTS, OK, f"{text}, but its tunnel is not open yet")
+        hint = "check that the developer's machine reaches the --tunnels port of a running gateway"
+        return Line(INTERCEPTS, WARNING, f"{text}, but its tunnel is closed, so the real service gets them", hint=hint)
 
 
 def _check_port(service: Service, number: int) -> None:

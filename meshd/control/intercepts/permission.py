@@ -6,6 +6,7 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from meshd.config.kinds.registry import CORE
+from meshd.config.model.intercepts import allows_intercepts
 from meshd.config.yaml.document import Document
 from meshd.control.api.operator.credentials import OWNER, check_role
 from meshd.control.api.operator.roles import Operator, Role
@@ -36,12 +37,11 @@ def permitted_accounts(operator: Operator, namespace: Document | None, sidecars:
     name = sidecars[0].workload.namespace
     if name == CONTROL_NAMESPACE:
         raise Refusal(403, "intercept_denied", f"the services of {CONTROL_NAMESPACE} cannot be intercepted")
-    is_open = namespace is not None and _allows(namespace.labels.items())
-    allowing = [each for each in sidecars if is_open or _allows(each.scope.labels)]
+    allowing = [each for each in sidecars if _is_open(each, namespace)]
     if not allowing:
         raise Refusal(403, "intercept_off", f"intercepts are off in {name}: {_opening_hint(namespace, sidecars[0])}")
-    listed = "" if namespace is None else namespace.annotations.get(OPERATORS_ANNOTATION)
-    if namespace is None or listed is None:
+    listed = None if namespace is None else namespace.annotations.get(OPERATORS_ANNOTATION)
+    if listed is None:
         check_role(operator, Role.EDITOR, f"intercept services in {name}, unless {OPERATORS_ANNOTATION} names others")
     elif operator != OWNER and operator.name not in listed.replace(",", " ").split():
         hint = f"add this name to the annotation {OPERATORS_ANNOTATION} of the Namespace"
@@ -49,8 +49,9 @@ def permitted_accounts(operator: Operator, namespace: Document | None, sidecars:
     return sorted({each.workload.service_account for each in allowing})
 
 
-def _allows(labels: Iterable[tuple[str, str]]) -> bool:
-    return any(name == ALLOW_LABEL and value.lower() == "true" for name, value in labels)
+def _is_open(sidecar: Node, namespace: Document | None) -> bool:
+    is_namespace_open = namespace is not None and allows_intercepts(namespace.labels.items())
+    return is_namespace_open or allows_intercepts(sidecar.scope.labels)
 
 
 def _opening_hint(namespace: Document | None, sidecar: Node) -> str:
@@ -65,8 +66,12 @@ def _opening_hint(namespace: Document | None, sidecar: Node) -> str:
     return f"add this resource to the store: {resource}"
 
 
-def diversion_problem(sidecar: Node) -> str:
+def diversion_problem(sidecar: Node, namespace: Document | None) -> str:
     """Why a sidecar sends marked requests to its own application; "" if it can send them to an intercept."""
+    if not _is_open(sidecar, namespace):
+        return (
+            f'{sidecar.full_name} does not allow intercepts: add the label {ALLOW_LABEL}: "true" to it or its Namespace'
+        )
     if sidecar.scope.envoy:
         return f"{sidecar.full_name} runs Envoy: start it without --envoy"
     return f"{sidecar.full_name} has an older release: upgrade it" if sidecar.scope.reads <= FIRST_FORMAT else ""

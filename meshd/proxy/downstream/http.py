@@ -762,4 +762,4 @@ async def _resolve(exchange: ProxyExchange, target: Address) -> str:
         except ConnectionLost as error:
             cause = str(error)
             is_unavailable = isinstance(error, DnsUnavailable)
-    raise dns_error(cause, is_unavailable=is_unavailable)
+    raise dns_error(exchange, cause, is_unavailable=is_unavailable)

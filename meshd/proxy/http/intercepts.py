@@ -60,6 +60,8 @@ class Intercepts:
         self._operators = tuple({each.operator for each in intercepts})
         self._own = next((each for each in intercepts if each.callers), None)
         """Set in the developer's sidecar."""
+        self.only_namespace = "" if self._own is None else self._own.namespace
+        """The one namespace that the developer's sidecar can call; "" in other proxies."""
 
     def _of_marks(self, marks: Iterable[bytes]) -> Iterator[Intercept]:
         for mark in marks:
@@ -74,7 +76,7 @@ class Intercepts:
     def diversion(self, headers: Headers, cluster: str) -> Intercept | None:
         """The intercept that gets a request in the place of this cluster."""
         if headers.has(_MIRRORED):
-            # The developer's process would get the request twice.
+            # The developer's process would get the request twice. Envoy and older callers leave the mark in a copy.
             return None
         return next((each for each in self._of_request(headers) if cluster in each.diverted), None)
 

@@ -23,6 +23,7 @@ from meshd.net.owners import Contained, Owner, accept_next, run_job, run_owned
 from meshd.net.shares import Slots
 from meshd.net.sniffing import ClientHello
 from meshd.protocol.messages.intercepts import is_intercept_serial
+from meshd.protocol.snapshot.cluster import EndpointGroup
 from meshd.protocol.snapshot.instances import InstanceName, instance_id, parse_instance_name
 from meshd.protocol.snapshot.listener import DownstreamTls
 from meshd.protocol.snapshot.root import Snapshot
@@ -66,6 +67,10 @@ MAX_NEW_CONNECTIONS: Final = 1024
 """Connections that have not said yet what they are. Each holds at most a ClientHello."""
 PERMIT_GRACE: Final = 30.0
 """Seconds for which a sidecar can still make calls after it has left the mesh, for its last requests."""
+LEAVING_GRACE: Final = 3600.0
+"""Further seconds in which a sidecar that is stopping keeps its open connections. Its drain time is usually shorter."""
+RESERVED_PART: Final = 0.25
+"""Of the pools that anybody can use. Only the addresses of the mesh and calls with a ticket get these last slots."""
 LAST_DATA_GRACE: Final = 5.0
 """Seconds in which callers can still receive the last data of a sidecar that has stopped."""
 RETURN_TIME: Final = 5.0
@@ -146,6 +151,11 @@ class _Session:
         self.is_handed_over = self.is_leaving = True
         self.link.send(Signal.HAND_OVER)
 
+    def is_overdue(self) -> bool:
+        """Whether it must end because it has no permit. An intercept cannot extend this by saying that it stops."""
+        grace = LEAVING_GRACE if self.is_leaving and not self.permit.namespace else 0.0
+        return trio.current_time() > self.permitted_until + grace
+
     def _heir(self) -> _Session:
         """The session with which the connections of this one end."""
         session = self
@@ -202,6 +212,9 @@ class TunnelServer:
         """By identity and node."""
         self._endpoints: dict[str, tuple[TunnelPermit, int]] = {}
         """The permit and the port, by the ID in a server name."""
+        self._groups: tuple[EndpointGroup, ...] = ()
+        self._sidecar_hosts: frozenset[str] | None = None
+        """The addresses in ``_groups``. They are collected only when a pool is nearly full."""
         self._tls: DownstreamTls | None = None
         self._sessions: dict[bytes, _Session] = {}
         self._by_host: dict[str, list[_Session]] = {}
@@ -224,6 +237,7 @@ class TunnelServer:
 
     def adopt(self, snapshot: Snapshot) -> None:
         """Use the permits of a snapshot."""
+        self._groups, self._sidecar_hosts = snapshot.endpoints, None
         permits = () if snapshot.tunnels is None else snapshot.tunnels.permits
         if self._tls is not None and permits == tuple(self._permits.values()):
             return
@@ -289,8 +303,7 @@ class TunnelServer:
 
     async def _serve(self, connection: Connection) -> None:
         try:
-            source = client_address_key(connection.peer.host)
-            with _slot(self._new_connections, source, "too many new connections"), _timeout(HANDSHAKE_TIMEOUT):
+            with self._slot(self._new_connections, connection, "too many new connections"), _timeout(HANDSHAKE_TIMEOUT):
                 serve = await self._identify(connection)
             await serve()
         except _Refused as refusal:
@@ -414,7 +427,7 @@ class TunnelServer:
             self._announce()
         if self._deps.wall_clock() > session.expiry:
             session.link.connection.abort(ConnectionLost("its certificate has expired"))
-        elif trio.current_time() > session.permitted_until and not session.is_leaving:
+        elif session.is_overdue():
             session.link.connection.abort(ConnectionLost("the control plane no longer has this sidecar"))
         elif Signal.PING in signals:
             session.link.send(Signal.PING)
@@ -425,7 +438,7 @@ class TunnelServer:
 
     async def _serve_caller(self, connection: Connection, name: InstanceName) -> None:
         """A proxy calls an instance that has a tunnel."""
-        with self._relay_slot(client_address_key(connection.peer.host)):
+        with self._relay_slot(connection):
             if trio.current_time() < self._started_at + RETURN_TIME:
                 await self._wait_for(partial(self._find_tunnel, name), INSTANCE_WAIT)
             await self._relay_to_tunnel(connection, name)
@@ -451,7 +464,7 @@ class TunnelServer:
         permit = session.permit
         if trio.current_time() >= session.permitted_until:
             raise _Refused(Reason.CERTIFICATE, f"the control plane no longer has the sidecar {permit.node}")
-        with self._relay_slot(permit.host), session.use():
+        with self._relay_slot(connection, permit), session.use():
             if name.instance in self._endpoints:
                 _check_namespace(permit, self._endpoints[name.instance][0].identity)
                 await self._relay_to_tunnel(connection, name)
@@ -477,9 +490,37 @@ class TunnelServer:
             return await connect_first(self._network, addresses)
 
     @contextmanager
-    def _relay_slot(self, user: str) -> Iterator[None]:
+    def _slot(
+        self, slots: Slots, connection: Connection, problem: str, permit: TunnelPermit | None = None
+    ) -> Iterator[None]:
+        """``permit``: that of the connection's ticket. Without one, only its address tells who the client is."""
+        user = client_address_key(connection.peer.host) if permit is None else permit.host
+        has_slot = slots.take(user, reserved=int(slots.capacity * RESERVED_PART))
+        if not has_slot and (permit is not None or self._has_mesh_address(connection)):
+            has_slot = slots.take(user)
+        if not has_slot:
+            raise _Refused(Reason.LIMIT, problem)
         try:
-            with _slot(self._relays, user, "too many connections through tunnels (--limit tunnel-connections)"):
+            yield
+        finally:
+            slots.release(user)
+
+    def _has_mesh_address(self, connection: Connection) -> bool:
+        """Whether it comes from this machine, from an instance with a sidecar, or from the address of a tunnel."""
+        if self._sidecar_hosts is None:
+            self._sidecar_hosts = frozenset(
+                each.host for group in self._groups for each in group.endpoints if each.mtls
+            )
+        host = connection.peer.host
+        if host == connection.local.host or host in self._sidecar_hosts:
+            return True
+        return any(host == session.route[1] for session in self._sessions.values())
+
+    @contextmanager
+    def _relay_slot(self, connection: Connection, permit: TunnelPermit | None = None) -> Iterator[None]:
+        problem = "too many connections through tunnels (--limit tunnel-connections)"
+        try:
+            with self._slot(self._relays, connection, problem, permit):
                 yield
         finally:
             if self._is_leaving:
@@ -487,16 +528,6 @@ class TunnelServer:
 
     async def _relay(self, client: Connection, server: Connection) -> None:
         await Relay(self._deps.pipes, self._bytes, self._deps.limits.tcp_half_close_timeout).run(client, server)
-
-
-@contextmanager
-def _slot(slots: Slots, user: str, problem: str) -> Iterator[None]:
-    if not slots.take(user):
-        raise _Refused(Reason.LIMIT, problem)
-    try:
-        yield
-    finally:
-        slots.release(user)
 
 
 @contextmanager

@@ -17,7 +17,6 @@ from meshd.net.abc import AcknowledgedConnection, Connection, Listener, Network
 from meshd.net.address import Address
 from meshd.net.happy_eyeballs import connect_first, interleave_families
 from meshd.net.owners import Contained, Owner, run_job, run_owned
-from meshd.net.sniffing import ClientHello
 from meshd.net.tcp import socket_of
 from meshd.net.tls.connection import TlsConnection
 from meshd.protocol.snapshot.cluster import Endpoint, TlsMode, UpstreamTls
@@ -63,7 +62,7 @@ MAX_SPARES: Final = 1024
 """Connections that the gateway has requested and not used."""
 NO_GATEWAY: Final = "no gateway takes tunnels: start one with `meshd gateway --tunnels 15009`"
 
-FindDestination = Callable[[int, ClientHello], Address | None]
+FindDestination = Callable[[int], Address | None]
 """For the port of an endpoint: the address that a captured connection would have; None for the sidecar's own port."""
 
 
@@ -148,7 +147,7 @@ class TunnelClient:
         self.node = ""
         self.control_host = ""
         """The host of gateways that name none."""
-        self._is_leaving = False
+        self.is_leaving = False
 
     # The configuration and the state.
 
@@ -180,7 +179,7 @@ class TunnelClient:
 
     def leave(self) -> None:
         """Get no more callers. Open connections and calls continue."""
-        self._is_leaving = True
+        self.is_leaving = True
         for tunnel in self._tunnels.values():
             for session in tunnel.sessions:
                 session.link.send(Signal.LEAVING)
@@ -223,7 +222,7 @@ class TunnelClient:
     async def _keep_open(self, tunnel: _Tunnel, engine: Engine, nursery: trio.Nursery) -> None:
         while (is_wanted := tunnel.gateway in self._gateways.values()) or tunnel.sessions:
             previous = tunnel.current()
-            if not is_wanted or self._is_leaving or (previous is not None and _is_healthy(previous, engine)):
+            if not is_wanted or self.is_leaving or (previous is not None and _is_healthy(previous, engine)):
                 with trio.move_on_after(CHECK_INTERVAL):
                     await self.changed.wait()
                 continue
@@ -272,7 +271,7 @@ class TunnelClient:
         raise ConnectionLost(f"no connection within {CONNECT_TIMEOUT:g} s; {hint}")
 
     async def _run_session(self, tunnel: _Tunnel, session: _Session, engine: Engine) -> None:
-        if self._is_leaving:
+        if self.is_leaving:
             session.link.send(Signal.LEAVING)
         try:
             async with trio.open_nursery() as nursery:
@@ -319,7 +318,7 @@ class TunnelClient:
                 port, connection.peer = decode_caller(await receive_exactly(connection, CALLER.size))
                 with trio.fail_after(HANDSHAKE_TIMEOUT):
                     hello = await peek_hello(connection)
-                if is_mesh_client(hello) and _accept(engine, connection, self.find_destination(port, hello)):
+                if is_mesh_client(hello) and _accept(engine, connection, self.find_destination(port)):
                     session.track(connection)
                     connection = None
         finally:

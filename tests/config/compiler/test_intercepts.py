@@ -16,7 +16,8 @@ from meshd.protocol.messages.intercepts import InterceptName
 from tests.support.builders.documents import documents
 
 LEASE = InterceptLease("staging", "api", 0, "ann", "a" * 24, "api", "100::1", 15006)
-API = ProxyAttributes(namespace="staging", service_account="api", labels=(("app", "api"),), app_ports=(8080, 9090))
+LABELS = (("app", "api"), ("meshd.dev/intercept", "true"))
+API = ProxyAttributes(namespace="staging", service_account="api", labels=LABELS, app_ports=(8080, 9090))
 LAPTOP = ProxyAttributes(
     namespace="staging",
     service_account="api",

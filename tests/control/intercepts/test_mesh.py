@@ -13,7 +13,9 @@ from meshd.app.proxy.binds import listener_name
 from meshd.app.proxy.intercept import instructions
 from meshd.certs.x509.crypto import make_key_and_request
 from meshd.control.api.operator.roles import Role
-from meshd.protocol.messages.intercepts import CERTIFICATE_TTL, MARK_NAME, mark_digest
+from meshd.protocol.messages.health import RESTART_PERIOD
+from meshd.protocol.messages.intercepts import ALLOW_LABEL, CERTIFICATE_TTL, MARK_NAME, mark_digest
+from meshd.protocol.messages.operator import BanRequest
 from meshd.protocol.messages.proxy import CertificateRequest, Registration, SecretsRequest
 from meshd.proxy.tunnels.gateway import RETURN_TIME
 from meshd.testing import Mesh, respond
@@ -127,6 +129,7 @@ async def test_only_marked_requests_reach_each_laptop(mesh: Mesh):
         *({"baggage": text} for text in (f"x{member}", f"{member}0", f"a=1;{member}", f"a={member}", f"{MARK_NAME}=")),
         {"baggage": f"{MARK_NAME}={digest}"},
         {"cookie": member},
+        ann.mark | {"x-envoy-internal": "true"},
     )
     assert [await server_of(mesh, headers) for headers in marked] == ["ann"] * len(marked)
     assert [await server_of(mesh, headers) for headers in unmarked] == ["api"] * len(unmarked)
@@ -198,7 +201,7 @@ async def test_the_failures_of_a_laptop_count_for_no_service(mesh: Mesh):
     lines = await verdict(mesh, ann)
     assert [line for line in lines if line["state"] != "ok" and line["check"] != "configuration"] == []
     shown = [line["text"] for line in lines if line["part"] == "intercepts"]
-    assert shown == ["ann intercepts the marked requests to api.staging"]
+    assert shown == [f"ann intercepts the marked requests to api.staging (node {ann.sidecar.status.node})"]
     assert len(mesh.control.components.api.context.inventory.all()) == len(mesh.proxies) == len(mesh.control.nodes)
     assert not json.loads(await ann.ask("GET", "/v1/graph", bearer=ann.credential)).get("absent")
 
@@ -293,6 +296,22 @@ async def test_a_laptop_has_the_identity_and_only_the_namespace(mesh: Mesh):
         apply(ann.sidecar.engine, attrs.evolve(own, clusters=clusters, endpoints=groups))
         assert reason in (await ann.call("GET http://db/")).expect(status=503).reason
     assert other.requests == []
+
+
+async def test_a_call_to_another_namespace_names_the_rule(mesh: Mesh):
+    mesh.service("billing", namespace="production")
+    await open_shop(mesh)
+    ann = await Laptop(mesh, "ann").intercept("api")
+    answer = await ann.call("GET http://billing.production/")
+    assert "an intercept can call only the services of the namespace staging" in answer.reason
+    assert "ServiceEntry" not in answer.reason
+    assert "intercept" not in (await mesh.call("web", "GET http://unknown.test/")).reason
+
+
+async def test_the_key_stays_in_memory(mesh: Mesh):
+    await open_shop(mesh)
+    proxy = (await Laptop(mesh, "ann").intercept("api")).sidecar.program.proxy
+    assert (proxy.source.agent_status().state, proxy.role.state.exists()) == ("", False)
 
 
 async def test_the_certificate_is_of_no_other_use(mesh: Mesh):
@@ -431,3 +450,83 @@ async def test_it_is_off_until_a_label_allows_it(mesh: Mesh):
     assert "ann may not intercept" in str(await refusal(ann.plan("api")))
     await vic.intercept("api")
     assert (await mesh.call("open", "GET http://api/", headers=vic.mark)).text == "vic"
+
+
+async def intercept_line(mesh: Mesh, laptop: Laptop) -> dict:
+    (line,) = (each for each in await verdict(mesh, laptop) if each["part"] == "intercepts")
+    return line
+
+
+async def test_the_label_of_a_workload_opens_no_other_instance(mesh: Mesh):
+    mesh.gateway(tunnels=True)
+    mesh.service("web", namespace="staging")
+    mesh.apply(HTTP_ONLY)
+    mesh.service("api", namespace="staging", labels={ALLOW_LABEL: "true"})
+    mesh.service("stable", namespace="staging", account="api", labels={"app": "api"})
+    ann = await Laptop(mesh, "ann").intercept("api")
+    assert {await server_of(mesh, ann.mark) for _ in range(30)} == {"stable", "ann"}
+    (warning,) = ann.settings.plan.warnings
+    assert ("stable" in warning, ALLOW_LABEL in warning) == (True, True)
+    assert (await intercept_line(mesh, ann))["details"] == [warning]
+
+    mesh.store.put("namespace.yaml", ALLOWED)
+    await mesh.settled()
+    assert {await server_of(mesh, ann.mark) for _ in range(30)} == {"ann"}
+    assert not (await intercept_line(mesh, ann)).get("details")
+
+
+@pytest.mark.slow
+async def test_check_warns_of_a_tunnel_that_stays_closed(mesh: Mesh):
+    gateway = await open_shop(mesh)
+    ann = await Laptop(mesh, "ann").intercept("api")
+    await trio.sleep(RESTART_PERIOD + 1)
+    await gateway.proxy.stop()
+    await trio.sleep(2)
+    line = await intercept_line(mesh, ann)
+    assert (line["state"], "not open yet" in line["text"]) == ("ok", True)
+    await trio.sleep(RESTART_PERIOD)
+    line = await intercept_line(mesh, ann)
+    assert (line["state"], "tunnel is closed" in line["text"]) == ("warning", True)
+    await gateway.proxy.restart()
+    await trio.sleep(RETURN_TIME)
+    line = await intercept_line(mesh, ann)
+    assert (line["state"], "tunnel" in line["text"]) == ("ok", False)
+
+    node = line["text"].partition("(node ")[2].removesuffix(")")
+    admin = Laptop(mesh, "root", role=Role.ADMIN)
+    await admin.ask("POST", "/v1/bans", BanRequest("", node), bearer=admin.credential)
+    await trio.sleep(11)
+    assert await server_of(mesh, ann.mark) == "api"
+
+
+@pytest.mark.slow
+async def test_the_laptop_says_when_the_intercept_ends_and_returns(mesh: Mesh, capsys):
+    await open_shop(mesh)
+    ann = await Laptop(mesh, "ann").intercept("api")
+
+    async def printed() -> str:
+        await trio.sleep(45)
+        (line,) = (each for each in capsys.readouterr().err.splitlines() if each.startswith("The intercept"))
+        return line
+
+    await mesh.delete("namespace.yaml")
+    assert "has ended: intercepts are off in staging" in await printed()
+    mesh.store.put("namespace.yaml", ALLOWED)
+    assert "is back" in await printed()
+    assert await server_of(mesh, ann.mark) == "ann"
+    operators(mesh).remove("ann")
+    assert "does not know this operator" in await printed()
+
+
+@pytest.mark.slow
+async def test_one_operator_cannot_take_all_intercepts(mesh: Mesh, monkeypatch):
+    monkeypatch.setattr("meshd.control.intercepts.api.MAX_INTERCEPTS", 9)
+    await open_shop(mesh)
+    ann = Laptop(mesh, "ann")
+    for _ in range(8):
+        await ann.intercept("api")
+    with pytest.raises(RuntimeError, match="ann has 8"):
+        await ann.intercept("api")
+    await ann.sidecar.kill()
+    bob = await Laptop(mesh, "bob").intercept("api")
+    assert await server_of(mesh, bob.mark) == "bob"

@@ -449,6 +449,50 @@ async def test_a_call_needs_an_unused_ticket_and_a_destination_in_the_mesh(mesh)
     assert not await can_call(hello_for(gateway, web))
 
 
+async def test_a_call_reaches_no_endpoint_without_mutual_tls(mesh):
+    gateway, home = await start(mesh)
+    _, welcome = await open_link(mesh, gateway, home.proxy.engine.deps.tls, home.proxy.status.node)
+    hello = hello_for(gateway, mesh.workload("web"))
+    assert await passes(await connect(mesh, gateway), call_ticket(welcome, 1) + hello)
+    # The compiler leaves such endpoints out, so only a changed snapshot shows the gateway's own check.
+    engine = gateway.proxy.engine
+    snapshot = engine.config.snapshot
+    groups = tuple(
+        attrs.evolve(group, endpoints=tuple(attrs.evolve(each, mtls=False) for each in group.endpoints))
+        for group in snapshot.endpoints
+    )
+    engine.commit(engine.prepare(attrs.evolve(snapshot, version="changed", endpoints=groups)))
+    assert not await passes(await connect(mesh, gateway), call_ticket(welcome, 2) + hello)
+
+
+@pytest.mark.parametrize(("namespace", "seconds"), [("default", 0), ("", 20)], ids=["intercept", "instance"])
+async def test_a_leaving_link_ends_after_its_permit(mesh, monkeypatch, namespace, seconds):
+    monkeypatch.setattr("meshd.proxy.tunnels.gateway.PERMIT_GRACE", 5)
+    monkeypatch.setattr("meshd.proxy.tunnels.gateway.LEAVING_GRACE", 20, raising=False)
+    gateway, home = await start(mesh)
+    link, _ = await open_link(mesh, gateway, home.proxy.engine.deps.tls, home.proxy.status.node)
+    await link.send(bytes([Signal.LEAVING]))
+    await mesh.control.kill()
+    change_permits(gateway, namespace=namespace)
+    change_permits(gateway, node="gone")
+    assert await returns_pings(link, seconds)
+    assert not await returns_pings(link, 9 if seconds else 3)
+
+
+@pytest.mark.parametrize("pool", ["_relays", "_new_connections"])
+async def test_strangers_with_many_addresses_leave_room_for_the_mesh(mesh, pool):
+    mesh.apply(SITE)
+    gateway, home = await start(mesh)
+    setattr(gateway.proxy.program.proxy.role.tunnels._server, pool, Slots(12))
+    first_bytes = hello_for(gateway, home) if pool == "_relays" else b"\x16"
+    for number in range(1, 14):
+        await (await connect(mesh, gateway, f"203.0.113.{number}")).send(first_bytes)
+    await mesh.sleep(0.1)
+    assert sum(len(open_at(mesh, gateway, f"203.0.113.{number}")) for number in range(1, 14)) == 9
+    assert (await status(mesh, "web", "home"), await status(mesh, "home", "web")) == (200, 200)
+    assert (await gateway.call("GET http://home.example/")).status == 200
+
+
 async def returns_pings(link, seconds: int) -> bool:
     for _ in range(seconds):
         if not await passes(link, bytes([Signal.PING])):

@@ -100,7 +100,7 @@ class Laptop:
         self.settings = InterceptSettings(InterceptRequest(service, namespace, port), plan, access, APPLICATION)
 
         def program(observer):
-            return attrs.evolve(create_sidecar(self.settings, self._mesh.directory / self.name), observers=(observer,))
+            return attrs.evolve(create_sidecar(self.settings), observers=(observer,))
 
         self.sidecar = ProxyProcess(self.name, program, self._mesh._machines.host(self.ip, self.name))
         self.sidecar.start()

@@ -44,7 +44,8 @@ class NodeIdentity:
     namespace: str
     service_account: str
     node: str
-    state: Path
+    state: Path | None
+    """None keeps the key and the configuration only in memory."""
     registration: Registration
 
 
@@ -145,7 +146,8 @@ def create_control_source(
 
     def on_joined() -> None:
         # Without a certificate, a restart must not expect this control plane.
-        remember_control(identity.state, access)
+        if identity.state is not None:
+            remember_control(identity.state, access)
         if inbound is not None and inbound not in parts.engine.addresses.values():
             parts.idle_ports.open(inbound)
 
@@ -213,6 +215,8 @@ def _may_load_filters(settings: ProxySettings, deps: ProcessDependencies) -> boo
 
 def _seed_identity(access: ControlAccess, identity: NodeIdentity, now: float) -> None:
     """On a machine that has joined, give the proxy the identity that the machine has for it."""
+    if identity.state is None:
+        return
     if access.identity is not None:
         # Other machines need not load this module.
         from meshd.app.proxy.identity import seed_proxy_identity

@@ -40,6 +40,10 @@ class TunnelIndex:
     def _open(self) -> list[tuple[Workload, frozenset[str]]]:
         return [(each, frozenset(each.registration.open_tunnels or ())) for each in self.gateways]
 
+    def is_open(self, workload: Workload) -> bool:
+        """Whether any gateway has the tunnel of a workload."""
+        return any(workload.address in hosts for _, hosts in self._open)
+
     def with_route(self, workload: Workload) -> Workload:
         """A workload with the way to it. It is not healthy while there is none."""
         registration = workload.registration
