@@ -26,7 +26,7 @@ export const isUnknown = (line) => line.unknown?.length > 0;
 const isIncident = (line) => line.part === "incidents";
 export const hasEnded = (line) => isIncident(line) && line.state === "ok";
 const isUnobserved = (line) => !isIncident(line) && line.state === "ok" && line.unobserved;
-const isIntercept = (line) => line.part === "intercepts";
+const isIntercept = (line) => line.part === "intercepts" && line.state === "ok";
 const inState = (lines, state) => lines.filter((line) => line.state === state && !isUnknown(line));
 
 /** The IDs of the services and gateways at which an incident continues. */
