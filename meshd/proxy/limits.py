@@ -101,8 +101,8 @@ class ProxyLimits:
     sockets."""
     tunnel_connections: int = 4096
     """Connections that a gateway with --tunnels relays, in both directions. One caller or one tunnel gets eight ninths
-    of them. A connection holds at most 128 KiB, while its receivers do not read. The gateway lowers the number to a
-    quarter of its open files."""
+    of them, and callers outside the mesh get three quarters together. A connection holds at most 128 KiB, while its
+    receivers do not read. The gateway lowers the number to a quarter of its open files."""
     recorded: int = 1 * MIB
     """Bytes for the last requests and connections that each process remembers for `meshd tap` and `meshd why`. One
     record needs 0.9 KiB plus its headers, so about 750 fit, and never more than 1,150. Up to half of the space is
