@@ -15,7 +15,7 @@ from tests.support.system.programs import needs_linux
 
 def test_every_limit_can_be_set():
     for name, field in fields().items():
-        least = 70_000 if "window" in name else 20_000
+        least = 70_000 if "window" in name else 500 if name == "tunnels" else 20_000
         text = "off" if isinstance(field.default, bool) else str(least)
         changed = with_settings(Limits(), [parse(f"{name.replace('_', '-')}={text}")])
         part = next(each for each in attrs.astuple(changed, recurse=False) if hasattr(each, name))

@@ -58,13 +58,13 @@ def options(command: Any, path: str = "") -> Iterator[tuple[str, Any]]:
 
 
 def test_all_commands_use_the_same_flags() -> None:
-    """``tap -f`` follows, as ``tail -f`` does. ``capture install`` has the short flags of istio-iptables."""
+    """``tap -f`` and ``logs -f`` follow, as ``tail -f`` does. ``capture install`` has the short flags of istio-iptables."""
     for path, option in options(command_tree()):
         names = set(option.opts)
         if "--output" in names:
             assert {"--output", "-o"} == names, path
             assert {"table", "json", "yaml"} <= set(option.metavar.split("|")), path
-        if "-f" in names and path != " tap":
+        if "-f" in names and path not in (" tap", " logs"):
             assert "--file" in names, path
         if "-o" in names and path != " capture install":
             assert "--output" in names, path

@@ -47,9 +47,8 @@ def test_each_command_has_a_row_or_needs_none():
 
 
 def test_each_console_view_has_a_row_or_needs_none():
-    script = (files("meshd.control") / "console/main.js").read_text("utf-8")
-    table = script.partition("const VIEWS = {")[2].partition("\n};")[0]
-    views = set(re.findall(r'^  "?([\w-]*)"?:', table, re.MULTILINE))
+    script = (files("meshd.control") / "console/pages.js").read_text("utf-8")
+    views = set(re.findall(r'^  \["([\w-]*)", \{ tab:', script, re.MULTILINE))
     assert views > SHOWING_VIEWS
     assert set(rows_of("Console")) == {ROWS_OF_VIEWS.get(view, view.capitalize()) for view in views - SHOWING_VIEWS}
 

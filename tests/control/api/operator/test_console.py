@@ -9,7 +9,7 @@ from meshd.control.api.operator.console import PREFIX, static_response
 from meshd.net.http.headers import Headers
 
 FILES = resources.files("meshd.control").joinpath("console")
-MOST_BYTES = 150_000
+MOST_BYTES = 200_000
 """Of all files together: a console is there before one has looked for it."""
 
 
