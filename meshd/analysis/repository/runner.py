@@ -106,6 +106,12 @@ class Analysis:
     unreadable: frozenset[Key]
 
 
+def _with_distinct_skips(findings: Sequence[Finding]) -> tuple[Finding, ...]:
+    """Each document of a skipped template has the same finding."""
+    skips = dict.fromkeys(each for each in findings if isinstance(each, SkippedInput))
+    return (*(each for each in findings if not isinstance(each, SkippedInput)), *skips)
+
+
 def run_analysis(
     request: Request, surroundings: Surroundings, cache: RenderCache | None = None, extent: Extent | None = None
 ) -> Analysis:
@@ -154,15 +160,10 @@ def run_analysis(
         unserved += (each for each in _unserved_ingresses(context) if each.origin.file not in variant.borrowed)
         by_annotation |= suppressions_from_annotations((*loaded.documents, *loaded.invalid))
         analyzed.update(each.key for each in (*loaded.documents, *loaded.invalid) if not each.derived)
-    # Each document of a template has the same finding.
-    distinct = (
-        *(each for each in findings if not isinstance(each, SkippedInput)),
-        *{each for each in findings if isinstance(each, SkippedInput)},
-    )
     return Analysis(
         content,
         extent,
-        distinct,
+        _with_distinct_skips(findings),
         tuple(merged),
         tuple(contexts),
         tuple(unserved),
