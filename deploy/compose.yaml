@@ -14,7 +14,7 @@
 #
 #     MESHD_ACME                       your email address: public hosts get HTTPS, and you accept Let's Encrypt's terms
 #     MESHD_ACME_DNS, MESHD_ACME_DNS_CREDENTIALS  your DNS provider and its token, if the internet cannot reach this machine
-#     MESHD_NOTIFY                     the URL of a Slack or Mattermost webhook for incidents and failed Rollouts
+#     MESHD_NOTIFY                     the URL of a webhook, such as Slack's, for incidents and failed Rollouts
 #     MESHD_HTTP_PORT, MESHD_HTTPS_PORT  the ports of the gateway, if 80 and 443 are not free
 #     MESHD_ADDRESS                    the IP address at which other machines of the mesh reach this one
 #     MESHD_TUNNEL_ADDRESS             the IP address at which machines behind NAT reach this one

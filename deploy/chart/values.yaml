@@ -110,7 +110,7 @@ control:
   secretRbac: true
   # Other service accounts that need no Role, as NAMESPACE/NAME.
   secretReaders: []
-  # A Secret whose key `url` has the URL of a Slack or Mattermost webhook. Incidents and failed Rollouts are posted there.
+  # A Secret whose key `url` has the URL of a webhook, such as Slack's. Incidents and failed Rollouts are posted there.
   notifySecret: ""
   replicas: 2
   # The ID of a root whose key is lost. The control plane then creates a new CA (docs/kubernetes/state.md).
