@@ -47,7 +47,7 @@ export function set(changes) {
   if (Object.entries(changes).every(([name, value]) => get(name) === value)) return;
   query = withoutEmpty({ ...all(), ...changes });
   try {
-    history.replaceState(null, "", format(path, query));
+    history.replaceState(history.state, "", format(path, query));
   } catch {
     // Safari limits the rate of changes. The next one includes this one.
   }
@@ -60,6 +60,9 @@ const format = (target, parameters) => `#/${target}${String(parameters) && "?"}$
 /** The address of a page, with the present period: `link(["service", id])`. */
 export const link = (parts, parameters = {}) =>
   format(parts.map(encodeURIComponent).join("/"), withoutEmpty({ ...parameters, period: get("period") }));
+
+/** A name for something that stays in this tab. It says nothing about the content. */
+export const newKey = () => Math.random().toString(36).slice(2);
 
 /** Text that may contain secrets. It stays in this tab, because addresses are shared and stored in the browser's history. */
 export const draft = {

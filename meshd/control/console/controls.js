@@ -45,7 +45,7 @@ export const field = (label, control) => h("div.field", {}, h("label", { for: co
 export const isEditing = () => Boolean(address.get("editing"));
 
 /** A form whose result is loaded when it is submitted. `saveControl` stores the value of a control that has changed. */
-export function requestForm(style, saveControl, ...children) {
+export function requestForm({ style, saveControl, onSubmit }, ...children) {
   let saved;
   async function input({ target }) {
     address.set({ editing: "1" });
@@ -56,6 +56,7 @@ export function requestForm(style, saveControl, ...children) {
   async function submit(event) {
     event.preventDefault();
     await saved;
+    onSubmit?.();
     change({ editing: "" }, { reload: true });
   }
   return h(`form.card.${style}`, { on: { input, submit } }, children);

@@ -75,7 +75,13 @@ export class Source {
 
   close() {
     this.#stop();
+    this.isLoading = false;
     sources.delete(this);
+  }
+
+  /** Continues after `close`, with the data that it had. */
+  reopen() {
+    sources.add(this);
   }
 
   #stop() {

@@ -46,15 +46,16 @@ export function renew(element, ...children) {
 }
 
 /**
- * Like `renew`, but nothing moves under the pointer or the focus. A list (`data-rows`) that has one of them is held:
- * its rows keep their order, those that no longer exist are marked, and new ones come last.
+ * Like `renew`, but nothing moves under the pointer or the focus. A list (`data-rows`) that has one of them, or that
+ * the reader has scrolled into, is held: its rows keep their order, those that no longer exist are marked, and new
+ * ones come last.
  *
  * @param afterwards Changes more, before the position is corrected.
  */
 export function renewInPlace(element, children, afterwards) {
   const pointed = [...element.querySelectorAll("[data-rows] > :hover")].at(-1);
   const focused = element.contains(document.activeElement) ? document.activeElement.closest("[data-rows] > *") : null;
-  const rows = [pointed, focused].filter(Boolean);
+  const rows = [pointed, focused, scrolledRow(element)].filter(Boolean);
   const anchor = rows.find(isInView);
   const top = anchor?.getBoundingClientRect().top;
   const heads = rows.flatMap((row) => [...(row.closest("table")?.tHead.rows[0].cells ?? [])]);
@@ -67,6 +68,12 @@ export function renewInPlace(element, children, afterwards) {
   afterwards();
   if (anchor?.isConnected) keepAt(anchor, top, element);
   else removeSpace(element);
+}
+
+/** The first visible row of a list that begins above the window. */
+function scrolledRow(element) {
+  const isScrolled = (list) => !list.closest("[data-own]") && list.getBoundingClientRect().top < 0 && isInView(list);
+  return [...([...element.querySelectorAll("[data-rows]")].find(isScrolled)?.children ?? [])].find(isInView);
 }
 
 function isInView(element) {

@@ -4,16 +4,19 @@
 const formats = [0, 1].map((most) => new Intl.NumberFormat("en", { maximumFractionDigits: most }));
 const digits = (value, most) => formats[most].format(value);
 
+/** The same for a measured value, which is shown as zero only if it is zero. */
+const amount = (value, most) => (value > 0 && digits(value, most) === "0" ? `<${10 ** -most}` : digits(value, most));
+
 /** A rate per second, or per minute if it is very low. */
 export function rate(value) {
   if (value >= 0.1) return `${digits(value, value < 10 ? 1 : 0)}/s`;
-  return value > 0 ? `${digits(value * 60, 1)}/min` : "0/s";
+  return value > 0 ? `${amount(value * 60, 1)}/min` : "0/s";
 }
 
 /** The same for screen readers. */
 export function spokenRate(value, what = "requests") {
   if (value >= 0.1) return `${counted(digits(value, value < 10 ? 1 : 0), what)} per second`;
-  return value > 0 ? `${counted(digits(value * 60, 1), what)} per minute` : `no ${what}`;
+  return value > 0 ? `${counted(amount(value * 60, 1), what)} per minute` : `no ${what}`;
 }
 
 /** The clients of a database keep their connections open, so the rate of new ones says little about it. */
@@ -42,14 +45,14 @@ const counted = (text, many) => `${text} ${text === "1" ? many.slice(0, -1) : ma
 export function milliseconds(value) {
   if (value >= 10_000) return `${digits(value / 1000, 0)} s`;
   if (value >= 1000) return `${digits(value / 1000, 1)} s`;
-  return `${digits(value, value < 10 ? 1 : 0)} ms`;
+  return `${amount(value, value < 10 ? 1 : 0)} ms`;
 }
 
-/** A percentage. A small value is never shown as zero. */
+/** A percentage. It is 0% only for none, and 100% only for all. */
 export function percent(share) {
   if (share > 0 && share < 0.001) return "<0.1%";
   if (share < 1 && share > 0.999) return ">99.9%";
-  return `${digits(share * 100, share < 0.1 ? 1 : 0)}%`;
+  return `${digits(share * 100, share < 0.1 || share > 0.99 ? 1 : 0)}%`;
 }
 
 export const NO_DATA = "no data";
@@ -88,7 +91,7 @@ export function bytes(value) {
     value /= 1000;
     unit++;
   }
-  return `${digits(value, value < 10 && unit ? 1 : 0)} ${units[unit]}`;
+  return `${amount(value, value < 10 && unit ? 1 : 0)} ${units[unit]}`;
 }
 
 export const number = (value) => digits(value, 0);

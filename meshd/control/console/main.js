@@ -24,13 +24,43 @@ let page;
 let source;
 /** How many of the two sources had data when the scroll position was last restored. */
 let restoredWith = 0;
+/** The pages that the reader has left while they were paused, by the state of their entry in the history. */
+const pausedPages = new Map();
+/** That state of the present page; null unless it is paused. */
+let pauseKey = null;
+
+function leave() {
+  source?.close();
+  // The elements are kept too, because a held list has rows that its data no longer has.
+  if (pauseKey && source.value) pausedPages.set(pauseKey, { page, source, elements: [...content.childNodes] });
+  else page?.close?.();
+  pauseKey = null;
+}
+
+function returnToPaused() {
+  pauseKey = history.state;
+  const kept = pausedPages.get(pauseKey);
+  pausedPages.delete(pauseKey);
+  ({ page, source } = kept);
+  document.title = `${page.title} - meshd`;
+  pause(true);
+  source.reopen();
+  removeSpace(content);
+  content.replaceChildren(...kept.elements);
+  content.focus({ preventScroll: true });
+  scrollTo(0, 0);
+  address.restoreScroll();
+  restoredWith = 2;
+  drawTabs();
+  drawAge();
+}
 
 function open() {
   const isFirst = !page;
-  source?.close();
-  page?.close?.();
+  leave();
   place = address.read();
   if (!PAGES.has(place.name)) place.name = "";
+  if (pausedPages.has(history.state)) return returnToPaused();
   page = PAGES.get(place.name).open(place.names);
   document.title = `${page.title} - meshd`;
   source = new Source(page, draw);
@@ -109,6 +139,9 @@ function drawAge() {
 /** Nothing that was loaded with another credential stays. */
 function reloadAll() {
   drawnVerdict = "";
+  pauseKey = null;
+  for (const kept of pausedPages.values()) kept.page.close?.();
+  pausedPages.clear();
   verdict.reset();
   open();
 }
@@ -127,6 +160,8 @@ addEventListener("statechange", ({ detail }) => {
 for (const type of ["scrollend", "click"]) addEventListener(type, saveScroll, { capture: true });
 pauseButton.addEventListener("click", () => {
   pause(!isPaused());
+  pauseKey = isPaused() ? address.newKey() : null;
+  history.replaceState(pauseKey, "");
   drawAge();
 });
 logoutButton.addEventListener("click", () => {

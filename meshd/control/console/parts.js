@@ -14,6 +14,9 @@ export const heading = (title, text, ...controls) => h("header.title", {}, h("h1
 /** Says that data is incomplete: a period is shorter than the chosen one, or a list was cut. */
 export const partial = (text) => h("p.partial", { role: "note" }, icon("warning"), " ", prose(text));
 
+/** When the result of a form was computed, in milliseconds since the epoch. */
+export const resultTime = (at) => h("p.hint", { "data-key": "time" }, `Result from ${format.timeOf(at / 1000)}`);
+
 /** A finding about a resource, with its file and line. */
 export const findingLine = ({ level, origin, reference, message }) =>
   h("p", {}, h(`span.level.${{ Error: "bad", Warning: "fair" }[level] ?? "note"}`, {}, level), " ",

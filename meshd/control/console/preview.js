@@ -1,10 +1,11 @@
 // Previews a change of the configuration: the changed resources, and the effect on the recorded calls. Nothing is applied.
 
 import * as address from "./address.js";
-import { field, isEditing, requestForm } from "./controls.js";
+import { change as redraw, field, isEditing, requestForm } from "./controls.js";
+import { Source } from "./data.js";
 import { h, named } from "./dom.js";
 import { count, withCommand } from "./format.js";
-import { failed, findingLine, heading, partial, prose, unknown, unknownReasons } from "./parts.js";
+import { failed, findingLine, heading, partial, prose, resultTime, unknown, unknownReasons } from "./parts.js";
 
 const PASTED = "change.yaml";
 const TIMEOUT_MS = 300_000;
@@ -29,31 +30,50 @@ function change() {
   return { files: [{ name: address.draft.get("file") || PASTED, text }], seconds: PERIODS[recorded()].seconds };
 }
 
-export const preview = () => ({
-  title: "Preview a change",
-  failure: "Cannot preview this change",
-  query: change,
-  async load(ask, body) {
-    if (!body) return null;
-    const changed = await ask("debug/apply", { body: { texts: body.files, dry_run: true }, timeout: TIMEOUT_MS });
-    try {
-      return { changed, traffic: await ask("debug/traffic", { body, timeout: TIMEOUT_MS }) };
-    } catch (error) {
-      if (!error.status || error.wantsCredential) throw error;
-      return { changed, error };
-    }
-  },
-  draw: (result) => [
-    heading("Preview a change", "See how a configuration change would affect recent requests. Nothing is applied."),
-    form(),
-    h("div.result", { "aria-live": "polite" }, change() && result && [
-      changes(result.changed),
-      result.error ? failed("Cannot evaluate the recorded requests", result.error) : effect(result.traffic),
-    ]),
-  ],
-});
+async function load(ask, body) {
+  if (!body) return null;
+  const changed = await ask("debug/apply", { body: { texts: body.files, dry_run: true }, timeout: TIMEOUT_MS });
+  const result = { changed, at: Date.now() };
+  try {
+    return { ...result, traffic: await ask("debug/traffic", { body, timeout: TIMEOUT_MS }) };
+  } catch (error) {
+    if (!error.status || error.wantsCredential) throw error;
+    return { ...result, error };
+  }
+}
 
-const form = () => requestForm("changing", save,
+/** The version of the configuration, asked for after the result from the time `at` has arrived. */
+const VERSION = { every: 5, load: async (ask, at) => at && { at, version: (await ask("debug/history")).version } };
+
+/** A preview can take minutes, so it is marked and not repeated. */
+function outdated(result, { value, error }) {
+  if (value?.at === result.at && value.version !== result.changed.version) return partial("The configuration has changed since this result. Click Preview for a new one.");
+  return Boolean(error) && !error.isTemporary && partial(`Cannot tell whether the configuration has changed since this result: ${error.message}`);
+}
+
+export function preview() {
+  const current = new Source(VERSION, () => redraw({}));
+  return {
+    title: "Preview a change",
+    failure: "Cannot preview this change",
+    query: change,
+    load,
+    draw: (result) => [
+      heading("Preview a change", "See how a configuration change would affect recent requests. Nothing is applied."),
+      form(),
+      change() && result && resultTime(result.at),
+      h("div.result", { "aria-live": "polite" }, change() && result && [
+        outdated(result, current),
+        changes(result.changed),
+        result.error ? failed("Cannot evaluate the recorded requests", result.error) : effect(result.traffic),
+      ]),
+    ],
+    drawn: (result) => current.select(result?.at),
+    close: () => current.close(),
+  };
+}
+
+const form = () => requestForm({ style: "changing", saveControl: save },
   field("New or changed resources (YAML)",
     h("textarea.code", { id: "new-text", name: "yaml", rows: 12, required: true, spellcheck: "false", placeholder: EXAMPLE }, address.draft.get("yaml"))),
   h("div.filters", {},

@@ -30,7 +30,7 @@ from meshd.control.api.requests import Response
 from meshd.control.health.verdict import Facts, build_verdict
 from meshd.net.http.headers import Headers
 from meshd.protocol.messages.health import HealthResponse, Line
-from meshd.protocol.messages.operator import ChangeResponse, FindingRow, ObjectChange
+from meshd.protocol.messages.operator import ChangeResponse, FindingRow, HistoryResponse, ObjectChange
 from meshd.protocol.messages.proxy import CertificateStatus, NodesResponse, read, write
 from meshd.protocol.messages.recorder import TapResponse
 from meshd.protocol.messages.rollouts import RolloutRow, RolloutsResponse
@@ -141,6 +141,7 @@ def answers(mesh: str = "bookinfo") -> dict[str, tuple[int, Any]]:
         "/debug/explain": (200, explained),
         "/debug/requests": (200, REQUESTS),
         "/debug/apply": (200, ChangeResponse("1", (ObjectChange("created", "Service default/web"),))),
+        "/debug/history": (200, HistoryResponse("1")),
         "/debug/traffic": (200, {"text": "Nothing changes for 100 calls."}),
     }
 

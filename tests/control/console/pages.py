@@ -48,7 +48,7 @@ PAGES = (
         ".way",
         "/debug/explain",
         is_live=False,
-        choices={"Method": "POST", "URL": "http://reviews:9080/", "Headers, one per line": "end-user: jason"},
+        choices={"Method": "POST", "URL": "http://reviews:9080/"},
         button="Explain",
     ),
     ConsolePage(

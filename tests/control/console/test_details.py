@@ -9,7 +9,7 @@ import pytest
 
 from meshd.analysis.explain.config import MeshConfiguration
 from meshd.protocol.messages.health import INCIDENTS, TRAFFIC, HealthResponse, Line
-from meshd.protocol.messages.operator import ChangeResponse, ObjectChange
+from meshd.protocol.messages.operator import ChangeResponse, HistoryResponse, ObjectChange
 from tests.control.console import fake
 from tests.control.console.fake import FakeControl
 from tests.control.console.meshes import MESHES, NOW, REQUESTS
@@ -57,15 +57,71 @@ def test_a_result_goes_when_its_input_changes(look: Open, control: FakeControl, 
     assert sum(path == shown.path for _, path, _ in control.asked) == 1
 
 
-def test_secret_headers_stay_out_of_the_address(look: Open, control: FakeControl) -> None:
+@pytest.mark.parametrize(
+    ("url", "headers"),
+    [("http://bob:SECRET@reviews:9080/?a=b@SECRET", []), ("http://reviews:9080/", ["x-pass: SECRET"])],
+    ids=["URL", "headers"],
+)
+def test_secrets_stay_out_of_the_address(look: Open, control: FakeControl, url: str, headers: list[str]) -> None:
     page = look("explain")
-    headers = ["end-user: jason", "Authorization: Bearer hidden", "x-api-key: hidden"]
-    choose(page, {"URL": "http://reviews:9080/", "Headers, one per line": "\n".join(headers)})
+    for typed in ("http://bob:SECRET", url):
+        choose(page, {"URL": typed, "Headers, one per line": "\n".join(headers)})
+        assert "SECRET" not in page.url
     page.get_by_role("button", name="Explain").click()
     page.reload()
     page.locator(".way").wait_for()
-    assert last_body(control, "/debug/explain")["calls"][0]["headers"] == headers
-    assert ("jason" in page.url, "hidden" in page.url) == (True, False)
+    assert last_body(control, "/debug/explain")["calls"] == [{"method": "GET", "url": url, "headers": headers}]
+    assert "SECRET" not in page.url
+
+    copy = look(page.url.partition("#/")[2])
+    copy.get_by_text("A part of the request is missing").wait_for()
+    settle(copy)
+    assert copy.locator(".way").count() == 0
+    copy.get_by_role("button", name="Explain").click()
+    copy.locator(".way").wait_for()
+    plain = [{"method": "GET", "url": "http://reviews:9080/", "headers": []}]
+    assert last_body(control, "/debug/explain")["calls"] == plain
+    # A link to another request gets nothing from the previous one.
+    page.goto(copy.url)
+    advance(page, 1)
+    assert last_body(control, "/debug/explain")["calls"] == plain
+    assert page.locator("textarea").input_value() == ""
+
+
+def test_an_explanation_follows_the_configuration(look: Open, monkeypatch: pytest.MonkeyPatch) -> None:
+    service = resource("Service", "web", "{ports: [{name: http, port: 80}]}")
+    route = resource("VirtualService", "web", "{hosts: [web], http: [{directResponse: {status: 418}}]}")
+    monkeypatch.setattr(fake, "WORLD", MeshConfiguration.of(documents(service)))
+    page = look("explain?url=http://web/&from=default/nobody")
+    page.locator(".way").wait_for()
+    monkeypatch.setattr(fake, "WORLD", MeshConfiguration.of(documents(joined(service, route))))
+    advance(page, 5)
+    assert "418" in page.locator(".result").inner_text()
+    assert "Result from 07:00:05 UTC" in page.locator("main").inner_text()
+
+
+def test_a_preview_is_marked_when_the_configuration_changes(look: Open, control: FakeControl) -> None:
+    page = look("preview")
+    complete(page, FORMS["preview"])
+    advance(page, 5)
+    assert page.locator(".partial").count() == 0
+    control.answers["/debug/history"] = (200, HistoryResponse("2"))
+    control.answers["/debug/apply"] = (200, ChangeResponse("2"))
+    advance(page, 5)
+    assert "Result from 07:00:00 UTC" in page.locator("main").inner_text()
+    assert "The configuration has changed" in page.locator(".partial").inner_text()
+    page.get_by_role("button", name="Preview").click()
+    page.get_by_text("Result from 07:00:10 UTC").wait_for()
+    assert page.locator(".partial").count() == 0
+
+
+def test_no_figure_is_rounded_to_all_or_nothing(look: Open) -> None:
+    texts = look().evaluate("""async () => {
+      const { percent, rate, spokenRate, milliseconds, bytes } = await import("./console/format.js");
+      return [[0, 0.0004, 0.996, 0.9996, 1].map(percent), [0, 0.0003].map(rate), spokenRate(0.0003), milliseconds(0.04), bytes(0.3)];
+    }""")
+    shares = ["0%", "<0.1%", "99.6%", ">99.9%", "100%"]
+    assert texts == [shares, ["0/s", "<0.1/min"], "<0.1 requests per minute", "<0.1 ms", "<1 B"]
 
 
 @pytest.mark.parametrize(("percent", "state"), [(100, "bad"), (30, "fair")])

@@ -182,12 +182,49 @@ def test_nothing_moves_under_the_reader(look: Open, control: FakeControl, shown:
         assert target.bounding_box() == pytest.approx(box, abs=1)
     page.mouse.move(0, 0)
     page.locator("main").focus()
+    page.evaluate("scrollTo(0, 0)")
     advance(page, 15)
     after = page.evaluate(KEYS)
     assert page.locator(".gone, [data-held]").count() == 0
     page.reload()
     complete(page, shown)
     assert before != after == page.evaluate(KEYS)
+
+
+ROWS_IN_VIEW = """() => [...document.querySelectorAll("tbody tr")].map((row) => [row.dataset.key, Math.round(row.getBoundingClientRect().top)])
+  .filter(([, top]) => top > 0 && top < innerHeight)"""
+
+
+def record_requests(control: FakeControl, first: int) -> None:
+    proxies = [seen("web", "inbound", n / 100, number=n) for n in range(first, first + 60)]
+    control.answers["/debug/requests"] = (200, REQUESTS | {"proxies": proxies})
+
+
+@pytest.mark.parametrize("top", [0, 900])
+def test_a_scrolled_or_paused_list_keeps_its_rows(look: Open, control: FakeControl, top: int) -> None:
+    record_requests(control, 0)
+    page = look("requests")
+    page.locator("tbody tr").first.wait_for()
+    page.evaluate("(top) => scrollTo(0, top)", top)
+    rows = page.evaluate(ROWS_IN_VIEW)
+    if top:
+        record_requests(control, 50)
+        advance(page, 2)
+        assert (page.evaluate("scrollY"), page.evaluate(ROWS_IN_VIEW)) == (top, rows)
+    pause = page.get_by_role("button", name="Pause")
+    pause.dispatch_event("click")
+    record_requests(control, 200)
+    page.locator("tbody a").first.dispatch_event("click")
+    page.get_by_role("heading", name="Requests", exact=True).wait_for(state="detached")
+    page.go_back()
+    page.locator("tbody tr").first.wait_for()
+    advance(page, 10)
+    assert page.evaluate(ROWS_IN_VIEW) == rows
+    assert "Updates are paused" in page.locator(".banner").inner_text()
+    page.evaluate("scrollTo(0, 0)")
+    pause.dispatch_event("click")
+    settle(page)
+    assert "/200/" in str(page.evaluate(KEYS))
 
 
 @every_page
