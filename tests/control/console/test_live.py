@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import ssl
+import time
 from contextlib import closing
 from http.client import HTTPConnection
 from pathlib import Path
@@ -15,7 +16,7 @@ from tests.control.console.pages import advance, log_in, settle
 from tests.support.builders.sites import Store
 from tests.support.system.browser import Open
 from tests.support.system.http import Handler, ThreadedServer
-from tests.support.system.programs import finished, running
+from tests.support.system.programs import PATIENCE, finished, running
 
 pytestmark = pytest.mark.slow
 
@@ -65,6 +66,18 @@ def test_from_the_first_proxy_that_is_missing_to_an_operators_look(tmp_path: Pat
         page.locator(".way").wait_for()
         page.get_by_role("link", name="Requests").click()
         page.get_by_text("No requests in the last minute.").wait_for()
+        page.get_by_role("link", name="Preview").click()
+        page.get_by_label("New or changed resources").fill(WEB.replace("80", "81"))
+        page.get_by_role("button", name="Preview").click()
+        page.get_by_text("Result from").wait_for()
+        advance(page, 5)
+        outdated = page.locator(".partial", has_text="configuration has changed")
+        assert outdated.count() == 0
+        (store / "reviews.yaml").write_text(BROKEN.replace("nobody", "web"))
+        deadline = time.monotonic() + PATIENCE
+        while not outdated.count():
+            assert time.monotonic() < deadline
+            advance(page, 5)
 
 
 def test_behind_a_tls_proxy(tmp_path: Path, look: Open) -> None:
