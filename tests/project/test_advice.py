@@ -36,7 +36,12 @@ ONLY_WITH_KUBERNETES = {
     "control/health/capture.py": "the DaemonSet",
     "control/instances/kubernetes.py": "the fault of a pod",
 }
-CHOSEN_BY_PLATFORM = ("cli/istioctl.py", "cli/publish/hints.py", "control/ca/new_root.py")
+CHOSEN_BY_PLATFORM = (
+    "cli/istioctl.py",
+    "cli/publish/hints.py",
+    "control/ca/new_root.py",
+    "control/intercepts/permission.py",
+)
 
 
 def names_a_tool(source: str) -> bool:

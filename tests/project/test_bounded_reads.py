@@ -16,6 +16,7 @@ UNLIMITED = {
     "app/docker/agent.py": 1,
     "app/launcher/spares.py": 1,
     "app/process/resources.py": 2,
+    "app/process/sockets.py": 1,
     "app/process/tree.py": 1,
     "app/proxy/localhost.py": 1,
     "capture/docker/kernel.py": 6,
@@ -41,6 +42,7 @@ UNLIMITED = {
     # What meshd has written itself.
     "app/demo/launcher.py": 2,
     "app/demo/processes.py": 1,
+    "app/up/checkouts.py": 1,
     "app/up/project.py": 1,
     "cli/deploy/relay.py": 1,
     "cli/deploy/script.py": 1,

@@ -193,7 +193,7 @@ def _run_spare(channel: socket.socket, launcher: int) -> NoReturn:
     _show_command(job.command)
     if not sys.flags.safe_path and sys.path[0] in {"", str(Path.cwd())}:
         del sys.path[0]
-    sys.argv = list(job.command[len(PYTHON) :])
+    sys.argv[:] = job.command[len(PYTHON) :]
     runpy.run_module(sys.argv[0], run_name="__main__")
     sys.exit(0)
 
