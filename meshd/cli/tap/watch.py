@@ -15,7 +15,6 @@ from meshd.cli.clients.control import check_release, request_error, resolve_cont
 from meshd.cli.clients.meshes import hot_restart_directory
 from meshd.cli.clients.proxy import AdminEndpoint, client_of, fetch_from_proxies, find_proxies
 from meshd.cli.clients.runner import open_client
-from meshd.cli.tap.text import Record
 from meshd.errors import UNREACHABLE, WRONG_USAGE, ConfigError, StartError
 from meshd.net.address import Address
 from meshd.net.clients.http import ServiceClient
@@ -29,6 +28,7 @@ from meshd.protocol.messages.recorder import (
     TapRequest,
     TapResponse,
 )
+from meshd.telemetry.calls.hops import Record
 from meshd.telemetry.recorder.json import MAX_RESPONSE_RECORDS
 from meshd.text import first_names, format_count
 

@@ -22,7 +22,7 @@ import attrs
 from meshd.errors import ConfigError
 from meshd.protocol.messages.long_polls import long_polls_problem
 from meshd.protocol.messages.problems import HARMLESS_FAULTS, ApplicationFault, application_fault
-from meshd.protocol.messages.validators import at_most, between, matching, one_line, one_of, require
+from meshd.protocol.messages.validators import Check, at_most, between, matching, one_line, one_of, require
 from meshd.protocol.snapshot.codec import cached_codec, read_json
 from meshd.protocol.snapshot.formats import FORMAT
 from meshd.protocol.snapshot.tunnels import MAX_TUNNELS
@@ -100,6 +100,7 @@ _NAME = re.compile(r"[A-Za-z0-9](?:[-A-Za-z0-9_.]{0,251}[A-Za-z0-9])?")
 _DIGEST = re.compile(r"[0-9a-f]{64}")
 _LABEL_NAME = re.compile(r"(?:[A-Za-z0-9][-A-Za-z0-9.]{0,252}/)?[A-Za-z0-9](?:[-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?")
 _LABEL_VALUE = re.compile(r"(?:[A-Za-z0-9](?:[-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?)?")
+_TUNNEL_COUNT: Check = attrs.validators.optional(at_most(MAX_TUNNELS))
 _HOST = re.compile(r"[0-9A-Za-z:._-]{0,253}")
 _ADDRESS = re.compile(r"[][%0-9A-Za-z:._-]{0,255}:[0-9]{1,5}")
 
@@ -232,9 +233,7 @@ class Registration:
     """The port at which this gateway takes tunnels. Callers reach it there, at ``address``."""
     tunnel_host: str = attrs.field(default="", validator=matching(_HOST, "an IP address or host name"))
     """Where sidecars reach that port; "" for the host at which they reach the control plane."""
-    open_tunnels: tuple[str, ...] | None = attrs.field(
-        default=(), validator=attrs.validators.optional(at_most(MAX_TUNNELS))
-    )
+    open_tunnels: tuple[str, ...] | None = attrs.field(default=(), validator=_TUNNEL_COUNT)
     """The ``TunnelPermit.host`` of each tunnel that works. None keeps the list of the process before a hot restart."""
 
     @property
