@@ -161,6 +161,8 @@ class MtlsLine:
     file: str = ""
     local_only: str = ""
     """Why the port accepts plaintext only from the workload's own machine; "" if the mode applies to all clients."""
+    workloads: tuple[str, ...] = ()
+    """The workloads of a service that have this port and mode."""
 
 
 @attrs.frozen

@@ -247,8 +247,13 @@ def _service_source(config: MeshConfiguration, service: Service) -> tuple[str, s
 def _mtls_lines(config: MeshConfiguration, service: Service, subjects: Sequence[PolicySubject]) -> tuple[MtlsLine, ...]:
     ports = {each.app_port for each in backends(config, service)}
     ports = ports or {port.target_number for port in service.ports}
-    lines = (line for each in subjects for line in policies.mtls_lines(config, each, sorted(ports)))
-    return tuple(dict.fromkeys(lines))
+    own_ports = grouped((each.name, each.app_port) for each in config.mesh.backends_at(service))
+    names = grouped(
+        (line, each.name)
+        for each in subjects
+        for line in policies.mtls_lines(config, each, sorted(set(own_ports.get(each.endpoint_name, ports))))
+    )
+    return tuple(attrs.evolve(line, workloads=tuple(filter(None, own))) for line, own in names.items())
 
 
 def _service_warnings(

@@ -122,7 +122,14 @@ class ControlApi:
         gate.end_polls.add(self.polling.end_polls)
         relay = mesh.exchange.relay_graph if mesh else None
         self.graph = ServiceGraphApi(
-            context.graph, context.nodes, self.polling, context.wall_clock, relay, context.calls, context.activity
+            context.graph,
+            context.nodes,
+            self.polling,
+            context.wall_clock,
+            relay,
+            context.calls,
+            context.activity,
+            lambda: [link.peer.name for link in mesh.exchange.links if link.problem] if mesh else (),
         )
         self.operator_handlers = OperatorApiHandlers(context, self.polling.version_of, self.graph.show, self.list_nodes)
         self.health = HealthApi(context, self.operator_handlers.current_nodes, mesh)

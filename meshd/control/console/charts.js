@@ -9,6 +9,12 @@ const HOUR = 60;
 const MIN_SPAN = 5; // Minutes.
 const SIZE = { width: 480, height: 120, left: 48, bottom: 18, top: 8 };
 
+/** The time that the minutes cover, such as "the last hour". */
+export const coveredText = ({ seconds }) => (seconds < HOUR * 60 ? `the last ${format.duration(seconds)}` : "the last hour");
+
+/** A sentence to follow one about that time, if it is less than an hour. */
+export const earlierText = ({ seconds }) => (seconds < HOUR * 60 ? " The control plane has no data from before its start." : "");
+
 /**
  * The last hour in two charts. They begin with the first traffic or event.
  *
@@ -16,12 +22,13 @@ const SIZE = { width: 480, height: 120, left: 48, bottom: 18, top: 8 };
  * @param now Seconds since the epoch.
  * @param events The changes, releases and restarts to mark.
  */
-export function lastHour({ minutes, requests: all, errors: failed, refused, error_share: errorShare }, now, { tcp = false, events = [] } = {}) {
+export function lastHour(hour, now, { tcp = false, events = [] } = {}) {
+  const { minutes, requests: all, errors: failed, refused, error_share: errorShare } = hour;
   const end = Math.floor(now / 60) + 1;
   const isRecent = ({ at }) => at / 60 >= end - HOUR && at / 60 < end;
   // The control plane leaves out zero values.
   const recent = minutes.filter(isRecent).map((minute) => ({ requests: 0, errors: 0, refused: 0, ...minute }));
-  if (!recent.length) return h("p.empty", {}, "No traffic in the last hour.");
+  if (!recent.length) return h("p.empty", {}, `No traffic in ${coveredText(hour)}.${earlierText(hour)}`);
   const marked = events.filter((event) => event.kind in EVENT_WORDS && isRecent(event));
   const begin = Math.min(end - MIN_SPAN, ...[...recent, ...marked].map(({ at }) => Math.floor(at / 60)));
   const span = end - begin;
@@ -31,8 +38,8 @@ export function lastHour({ minutes, requests: all, errors: failed, refused, erro
   const timed = tcp ? [] : slots.filter((minute) => minute.p50_ms);
   return h("div.charts", {},
     h("figure", {},
-      h("figcaption", {}, `${format.count(all, what)} in the last hour, `, h(`span.${health(errorShare)}`, {}, `${format.count(failed, "error")}`),
-        refused > 0 && h("span.fair", {}, `, ${format.number(refused)} refused`)),
+      h("figcaption", {}, `${format.count(all, what)} in ${coveredText(hour)}, `, h(`span.${health(errorShare)}`, {}, `${format.count(failed, "error")}`),
+        refused > 0 && h("span.fair", {}, `, ${format.number(refused)} refused`), earlierText(hour) && `.${earlierText(hour)}`),
       bars(slots, span, what, marks()),
     ),
     timed.length > 0 && h("figure", {},

@@ -1,7 +1,7 @@
 // One service, or the calls between two: the traffic of the period, the last hour, and the configuration.
 
 import { link, period } from "./address.js";
-import { lastHour } from "./charts.js";
+import { coveredText, earlierText, lastHour } from "./charts.js";
 import { periodControl } from "./controls.js";
 import { h, icon, named } from "./dom.js";
 import * as format from "./format.js";
@@ -32,14 +32,14 @@ export const service = ([id = ""]) => ({
   async load(ask, { seconds }) {
     const graph = await loadGraph(ask, id, seconds);
     const found = graph.boxes.filter((each) => graph.matches.includes(each.id));
-    if (found.length !== 1) return { found };
+    if (found.length !== 1) return { found, graph };
     const [box] = found;
     const [settings, findings, { rollouts = [] }] = await Promise.all([loadSettings(ask, box), ask("debug/findings"), ask("debug/rollouts")]);
     return { graph, box, settings, findings, rollouts };
   },
   draw(data, verdict) {
     const box = data?.box;
-    if (!box) return [heading(named(short(id)), "", periodControl()), data && candidates(data.found)];
+    if (!box) return [heading(named(short(id)), "", periodControl()), data && candidates(data)];
     const text = [named(format.readable(box.host) || box.namespace), box.summary && [": ", instanceSummary(box)]];
     return [heading([icon(box.kind), " ", named(box.name)], text, periodControl()), problems(box, verdict.value ?? []), serviceDetails(data)];
   },
@@ -54,8 +54,8 @@ function problems(box, lines) {
     h("ul", { "data-rows": true }, own.map((line) => entry({ ...line, service: "", services: [] }))));
 }
 
-function candidates(found) {
-  if (!found.length) return missing("No service with this name has an instance, or had traffic in the last hour.");
+function candidates({ found, graph }) {
+  if (!found.length) return missing(`No service with this name has an instance, or had traffic in ${coveredText(graph.hour)}.`);
   return h("section.card", {}, h("p", {}, "Several services have this name:"),
     h("ul", { "data-rows": true }, found.map((box) => h("li", { "data-key": box.id }, h("a", { href: serviceAddress(box.id) }, named(box.id))))));
 }
@@ -177,8 +177,9 @@ const MODES = { STRICT: "mutual TLS only", PERMISSIVE: "mutual TLS and plaintext
 
 function mutualTls({ mutual_tls: rows }) {
   if (!rows.length) return null;
-  return table({ name: "Mutual TLS", rows, key: (row) => row.port, columns: [
+  return table({ name: "Mutual TLS", rows, key: (row) => `${row.port} ${row.mode} ${row.resource} ${row.local_only}`, columns: [
     ["Port", (row) => row.port],
+    ["Workloads", ({ workloads: names = [] }) => (names.length ? [named(names.slice(0, 5).join(", ")), names.length > 5 && ` and ${names.length - 5} more`] : "all")],
     ["Accepts", (row) => (row.local_only ? "mutual TLS, and plaintext from its own machine" : (MODES[row.mode] ?? row.mode))],
     ["Source", (row) => sourceOf(row, row.local_only ? prose(row.local_only) : "default")],
   ] });
@@ -204,7 +205,7 @@ export function call([source = "", target = ""]) {
     load: (ask, { seconds }) => loadGraph(ask, target, seconds, source),
     draw(graph) {
       const found = graph?.calls.find((each) => each.id === callId(source, target));
-      if (!found) return [heading(named(title), "", periodControl()), graph && missing("There was no traffic between these services in the last hour.")];
+      if (!found) return [heading(named(title), "", periodControl()), graph && missing(`There was no traffic between these services in ${coveredText(graph.hour)}.${earlierText(graph.hour)}`)];
       const [from, to] = [source, target].map((id) => graph.boxes.find((box) => box.id === id));
       const versions = new Map([...from.versions, ...to.versions].map((version) => [version.id, format.readable(version.workload)]));
       const ends = (part) => [named(versions.get(part.source) ?? from.name), " → ", named(versions.get(part.target) ?? `${to.name} (no endpoint)`)];

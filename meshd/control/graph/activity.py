@@ -47,6 +47,11 @@ class ServiceActivity:
         """The calls by ``Instance.proxy``."""
         return self._served.calls
 
+    @property
+    def known_seconds(self) -> float:
+        """How far back the reports reach, at most an hour."""
+        return min(HOUR, self._wall_clock() - min(self._started, self._reports.first_call))
+
     def window(self, seconds: float) -> Window:
         """Return the last seconds for which all reports have arrived."""
         return complete_window(self._wall_clock(), seconds, self.lateness, self._started, self._reports.first_call)

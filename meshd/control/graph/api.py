@@ -99,7 +99,14 @@ class GraphQuery:
 
 
 def matching_services(name: str, nodes: Collection[GraphNode]) -> list[str]:
-    """Return the services and gateways that a name means. A host may be shortened, and a workload means its service."""
+    """Return the services and gateways that a name means. A host may be shortened, and a workload means its service.
+
+    A host outside the mesh matches only if nothing in the mesh does. A service is such a host until it registers.
+    """
+    return _matches(name, [node for node in nodes if node.kind != "outside"]) or _matches(name, nodes)
+
+
+def _matches(name: str, nodes: Collection[GraphNode]) -> list[str]:
     if any(service_of(node) == name for node in nodes):
         return [name]
     by_host = {node.service for node in nodes if node.service.startswith(f"{name}.")}
@@ -132,6 +139,8 @@ class ServiceGraphApi:
     """Sends the report of a proxy to the other control planes."""
     _calls: RecordedCallsApi
     _activity: ServiceActivity
+    _unreachable_peers: Callable[[], Iterable[str]] = tuple
+    """Returns the names of the other control planes that do not respond."""
     _warned_at: float = attrs.field(default=0.0, init=False)
 
     @property
@@ -182,7 +191,9 @@ class ServiceGraphApi:
         )
         members = {}
         if graph_query.routes:
-            matches = matching_services(graph_query.routes, nodes.values())
+            # The page of a call names its target exactly, which may be an outside host.
+            is_exact = graph_query.caller and graph_query.routes in map(service_of, nodes.values())
+            matches = [graph_query.routes] if is_exact else matching_services(graph_query.routes, nodes.values())
             members["matches"] = json.dumps(matches).encode()
             graph_query = attrs.evolve(graph_query, routes=matches[0] if len(matches) == 1 else graph_query.routes)
             members |= await self._details(graph_query, [edge for edge, _ in parts])
@@ -198,6 +209,8 @@ class ServiceGraphApi:
         gaps = []
         if self._activity.is_partial(seconds):
             gaps.append(f"the control plane has data for the last {window.seconds:.0f} s only")
+        for name in self._unreachable_peers():
+            gaps.append(f"the control plane {name} does not respond: the calls of its proxies may be missing")
         if left_out := self._reports.left_out(now):
             gaps.append(f"the graph is too large: {format_count(left_out, 'edge is', 'edges are')} not shown")
         return tuple(gaps)
@@ -241,7 +254,7 @@ class ServiceGraphApi:
             for minute in minutes_of(charted, self._wall_clock(), self._activity.window(HOUR)):
                 minutes.append(minute)
                 await trio.lowlevel.checkpoint()
-            members["hour"] = write(LastHour.of(minutes))
+            members["hour"] = write(LastHour.of(minutes, self._activity.known_seconds))
             members["edges"] = await self._write_edges(incoming, window, history=False)
         # The other ends of one service's calls have further calls.
         ends = (node for edge, _ in parts for node in (edge.source, edge.target))

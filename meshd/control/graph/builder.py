@@ -5,8 +5,9 @@ two accounts of a connection into one edge.
 
 Each call counts once. The server's report is preferred for calls that reached it: their duration, and whether they
 failed. The caller's report is used for calls that did not reach the server, for injected delays, and for servers
-without reports: those outside the mesh. It is also used if it has more errors, because a
-server that hangs or crashes reports none. The accounts of the callers alone show each version as they saw it.
+without reports: those outside the mesh. Its counts are also used if it has more errors, because a
+server that hangs or crashes reports none. Its durations then count only if the timing of reports cannot explain the
+excess. The accounts of the callers alone show each version as they saw it.
 
 Without mutual TLS, a server cannot identify its callers. Their own reports then count, and ``AnonymousCalls`` subtracts
 them from the server's.
@@ -261,6 +262,13 @@ class Window:
     """The longest delay of a report."""
     whole: Window | None = None
     """For a minute that may be incomplete: the longer time of which it is a part."""
+
+    def widened(self) -> Window:
+        """Return the time in which another proxy may have counted the calls of this window."""
+        if self.minutes:
+            return Window(range(self.minutes.start - 1, self.minutes.stop + 1 + bool(self.slots)), range(0), 0.0)
+        margin = math.ceil(self.late / SLOT)
+        return Window(range(0), range(self.slots.start - margin, self.slots.stop + margin), 0.0)
 
 
 def complete_window(now: float, seconds: float, late: float, started: float, first_call: float = math.inf) -> Window:
@@ -726,7 +734,10 @@ class ReportedGraphEdge:
 
     def within(self, window: Window) -> Counters:
         """Return the traffic within a window, with each call counted once."""
-        return merge_edge_counters(self._reports(window))
+        return merge_edge_counters(self._reports(window), lambda: self._server_errors(window.widened()))
+
+    def _server_errors(self, window: Window) -> int:
+        return sum(each.within(window).get(ERRORS, 0) for each in self.accounts if each.key.way == SERVER)
 
     def _reports(self, window: Window) -> EdgeReports:
         if self.anonymous is not None:
@@ -742,21 +753,31 @@ def _is_sent_in_plaintext(account: Account) -> bool:
     return account.has_plaintext and account.key.way in (CLIENT, HELD)
 
 
-def merge_edge_counters(reports: EdgeReports) -> Counters:
-    """Return the counters of an edge, with each call counted once."""
+def merge_edge_counters(reports: EdgeReports, nearby_errors: Callable[[], int]) -> Counters:
+    """Return the counters of an edge. ``nearby_errors`` counts the server's errors in and around their time."""
     ways: dict[str, Counters] = {}
     for way, counters in reports:
         add_counters(ways.setdefault(way, {}), counters)
-    total, held = ways.pop(SERVER, {}), ways.get(HELD, {})
-    if sum(ways.get(way, {}).get(ERRORS, 0) for way in (CLIENT, HELD)) > total.get(ERRORS, 0):
-        total = {}
-    if total:
-        ways.pop(CLIENT, None)
-        if held:
-            # The server has counted these calls, too, but without the delay.
-            total = slice_counters(total, 0.0, 1 - min(1.0, held.get(REQUESTS, 0) / max(total.get(REQUESTS, 0), 1)))
-    for counters in ways.values():
-        add_counters(total, counters)
+    served = ways.pop(SERVER, {})
+    caller_errors = sum(ways.get(way, {}).get(ERRORS, 0) for way in (CLIENT, HELD))
+    if caller_errors <= served.get(ERRORS, 0):
+        return _count_once(served, ways)
+    by_caller = _count_once({}, ways)
+    if caller_errors > nearby_errors():
+        return by_caller
+    counts = {counter: count for counter, count in by_caller.items() if counter < FIRST_BUCKET}
+    return counts | {counter: count for counter, count in _count_once(served, ways).items() if counter >= FIRST_BUCKET}
+
+
+def _count_once(served: Counters, ways: Mapping[str, Counters]) -> Counters:
+    """Add the caller's reports of the calls that ``served`` lacks."""
+    total = dict(served)
+    if served and (held := ways.get(HELD)):
+        # The server has counted these calls, too, but without the delay.
+        total = slice_counters(served, 0.0, 1 - min(1.0, held.get(REQUESTS, 0) / max(served.get(REQUESTS, 0), 1)))
+    for way, counters in ways.items():
+        if way != CLIENT or not served:
+            add_counters(total, counters)
     return total
 
 

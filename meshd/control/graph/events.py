@@ -57,22 +57,26 @@ def instance_events(instances: Sequence[Instance]) -> Iterator[Event]:
     names = short_names(instances)
     for instance in instances:
         name = names[instance.id]
-        restart_times = [crash.at for crash in instance.crashes if crash.at <= instance.started]
-        for moment in restart_times:
-            yield Event(moment, RESTART, f"instance {name} restarted")
-        is_restart = any(instance.started <= moment + MAX_RESTART_PAUSE for moment in restart_times)
-        if is_restart or not instance.started:
-            continue
-        is_first = first_starts[instance.version] is instance and instance.started == _first_start(instance)
-        if is_first and instance.started > oldest + MIN_RELEASE_DELAY:
-            yield Event(instance.started, RELEASE, f"{version_name(instance.version)} started")
-        else:
-            yield Event(instance.started, START, f"instance {name} started")
+        for crash in instance.crashes:
+            if crash.at <= instance.started:
+                yield Event(crash.at, RESTART, f"instance {name} restarted")
+        for moment in sorted({instance.first_started, instance.started} - {0.0}):
+            if any(crash.at <= moment <= crash.at + MAX_RESTART_PAUSE for crash in instance.crashes):
+                continue
+            is_first = first_starts[instance.version] is instance and moment == _first_start(instance)
+            if is_first and moment > oldest + MIN_RELEASE_DELAY and (instance.crashes or not instance.restarts):
+                yield Event(moment, RELEASE, f"{version_name(instance.version)} started")
+            else:
+                yield Event(moment, START, f"instance {name} started")
 
 
 def _first_start(instance: Instance) -> float:
-    """An instance that has restarted, or does not report its start, counts as old."""
-    return 0.0 if instance.restarts else instance.first_started or instance.started
+    """Return the earliest time at which an instance is known to have run. One that reports no start counts as old."""
+    first_seen = instance.first_started or instance.started
+    earlier_crashes = [crash.at for crash in instance.crashes if crash.at <= first_seen]
+    if earlier_crashes or (instance.restarts and not instance.crashes):
+        return instance.created or min(earlier_crashes, default=first_seen)
+    return first_seen
 
 
 def events_between(events: Iterable[Event], begin: float, end: float) -> tuple[Event, ...]:

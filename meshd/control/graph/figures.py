@@ -16,6 +16,7 @@ from meshd.control.graph.builder import (
     CLIENT_PLAINTEXT,
     CLIENT_TLS,
     ERRORS,
+    HOUR,
     MINUTE,
     MINUTES,
     OPEN,
@@ -244,10 +245,12 @@ class LastHour:
     errors: int
     refused: int
     error_share: float
+    seconds: int
+    """The time that they cover. It is less than an hour after a start of the control plane."""
 
     @classmethod
-    def of(cls, minutes: Sequence[Minute]) -> LastHour:
+    def of(cls, minutes: Sequence[Minute], seconds: float = HOUR) -> LastHour:
         """Add up minutes."""
         requests, errors = sum(each.requests for each in minutes), sum(each.errors for each in minutes)
         refused = sum(each.refused for each in minutes)
-        return cls(tuple(minutes), requests, errors, refused, errors / requests if requests else 0.0)
+        return cls(tuple(minutes), requests, errors, refused, errors / requests if requests else 0.0, round(seconds))

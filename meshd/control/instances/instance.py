@@ -117,6 +117,7 @@ class Instance:
     started: float = 0.0
     """The last start of its application."""
     first_started: float = 0.0
+    """The first known start of its present version."""
     ready_since: float = 0.0
     """When it was first seen ready after ``started``."""
     restarts: int = 0
@@ -219,11 +220,12 @@ def follow_instance(before: Instance | None, seen: Instance, now: float) -> Inst
     if seen.is_ready and not ready_since:
         ready_since = max(now, seen.started)
     since = before.since if seen.state is before.state else 0.0
+    first_started = before.first_started if seen.version == before.version else 0.0
     return attrs.evolve(
         seen,
         since=seen.since or since or now,
         created=seen.created or before.created,
-        first_started=before.first_started or seen.started,
+        first_started=first_started or seen.started,
         ready_since=ready_since,
         # The status of a pod has no crash after a reboot.
         restarts=max(seen.restarts, before.restarts) if seen.is_pod else seen.restarts,

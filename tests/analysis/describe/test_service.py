@@ -95,3 +95,9 @@ def test_a_gateway() -> None:
 def test_a_host_that_nobody_knows() -> None:
     assert service_view(described_configuration(), "nobody.example") is None
     assert service_view(described_configuration(), HOST, "another") is not None
+
+
+def test_each_workload_has_the_mutual_tls_of_its_own_port() -> None:
+    text = DESCRIBED_MESH.replace("locality: eu/a", "ports: {http: 9081}")
+    lines = shown(MeshConfiguration.of(documents(text), complete=True)).mutual_tls
+    assert [(line.port, line.workloads) for line in lines] == [(9081, ("reviews-v1",)), (9080, ("reviews-v2",))]

@@ -110,7 +110,9 @@ def test_the_figures_are_those_of_the_calls(look: Open, control: FakeControl, tm
     for name, (requests, errors) in SENT.items():
         page.evaluate(f"location.hash = '#/service/{name}?period=10m'")
         page.get_by_text(
-            re.compile(f"^{requests} (requests|new connections) in the last hour, {errors} errors")
+            re.compile(
+                f"^{requests} (requests|new connections) in the last [0-9]+ (s|min), {errors} errors.*before its start"
+            )
         ).wait_for()
         if name == "shop":
             versions = cells(page, "Versions")

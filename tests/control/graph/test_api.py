@@ -55,6 +55,8 @@ async def test_operators_see_what_proxies_tell(control: RunningControl, autojump
     _, body = await ask_operators(control, "/debug/graph?seconds=600")
     (gap,) = json.loads(body)["gaps"]
     assert gap.startswith("the control plane has data for the last 6")
+    _, body = await ask_operators(control, "/debug/graph?seconds=10&services=1&routes=ratings")
+    assert json.loads(body)["hour"]["seconds"] == 75
 
 
 @pytest.mark.slow

@@ -11,7 +11,7 @@ import pytest
 
 from meshd.control.graph.api import matching_services
 from meshd.control.graph.builder import HOUR, CallReports, build_graph_edges, complete_window
-from meshd.control.graph.figures import Measured, edge_traffic, loads, measure, service_calls
+from meshd.control.graph.figures import Measured, edge_traffic, loads, measure, minutes_of, service_calls
 from meshd.protocol.messages.graph import CLIENT, SERVER, Signals, TrafficRow
 from meshd.protocol.messages.operator import GraphNode
 
@@ -147,3 +147,29 @@ def test_a_short_name_means_the_services_that_have_it() -> None:
         matching_services(name, (WEB, V1, V2, elsewhere)) for name in ("shop", "shop-v2", "web", "web.prod", "sho")
     ]
     assert found == [[V1.service], [V1.service], [WEB.service, elsewhere.service], [elsewhere.service], []]
+
+
+def test_a_service_of_the_mesh_is_preferred_to_an_outside_host() -> None:
+    outside = [GraphNode(host, host, "", "outside", host) for host in ("shop", "shop.example.com")]
+    found = [matching_services(name, (V1, *outside)) for name in ("shop", "shop.example.com")]
+    assert found == [[V1.service], ["shop.example.com"]]
+
+
+@pytest.mark.parametrize(("lost", "p50_ms"), [(0, 1.8), (5, 90.0)])
+def test_the_moments_of_reports_do_not_decide_whose_latency_counts(lost: int, p50_ms: float) -> None:
+    chance, reports = Random(1), CallReports()
+    errors = [chance.choice([0, 0, 1, 3]) for _ in range(200)]
+    seen = set()
+    for second in range(5, 200):
+        failed = sum(errors[second - 5 : second])
+        if second % 5 == 0:
+            sent = row(CLIENT, V1, 20 + lost, 100.0, errors=failed + lost * 3, secure=True)
+            reports.add(1, WEB, Signals(5.0, (sent,)), START + second)
+        elif second % 5 == 3:
+            reports.add(2, V1, Signals(5.0, (row(SERVER, WEB, 20, errors=failed, secure=True),)), START + second)
+        elif second % 5 == 4 and second > 70:
+            (part,) = parts_at(reports, START + second)
+            seen.add(edge_traffic(part, 60).p50_ms)
+    hour = complete_window(START + 200, HOUR, LATE, START)
+    seen.update(minute.p50_ms for minute in minutes_of([part.edge], START + 200, hour) if not lost)
+    assert seen == {p50_ms}

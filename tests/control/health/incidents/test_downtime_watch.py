@@ -201,7 +201,7 @@ async def test_a_replaced_instance_has_not_crashed(mock_clock, is_container):
         if not is_container:
             db.nodes.remove(node.key)
     assert [instance.restarts for instance in db.inventory.all()] == [0]
-    assert [event.kind for event in db.activity.events(DB)] == ["start"]
+    assert [event.kind for event in db.activity.events(DB)] == ["start", "start"]
 
 
 async def test_the_command_of_meshd_run_fails_again_and_again(mock_clock):
