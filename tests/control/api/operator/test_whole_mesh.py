@@ -296,3 +296,15 @@ async def test_a_guard_is_followed_at_the_control_plane_that_runs_it(autojump_cl
     assert (await pair[0].ask("POST", "/v1/guard", {"id": "1"})).json == {"state": "passed"}
     pair[1].control.api._by_path[b"POST", "/v1/guard"] = unknown
     assert (await pair[0].ask("POST", "/v1/guard", {"id": "1"})).code == "no_guard"
+
+
+@pytest.mark.slow
+async def test_the_graph_names_a_control_plane_that_does_not_respond(autojump_clock, pair):
+    async def is_named():
+        return any("control plane b" in gap for gap in (await one.ask("GET", "/v1/graph")).json.get("gaps", ()))
+
+    one, other = pair
+    assert not await is_named()
+    await other.control.stop()
+    await trio.sleep(10)
+    assert await is_named()
