@@ -179,9 +179,9 @@ function mutualTls({ mutual_tls: rows }) {
   if (!rows.length) return null;
   return table({ name: "Mutual TLS", rows, key: (row) => `${row.port} ${row.mode} ${row.resource} ${row.local_only}`, columns: [
     ["Port", (row) => row.port],
-    ["Workloads", ({ workloads: names = [] }) => (names.length ? [named(names.slice(0, 5).join(", ")), names.length > 5 && ` and ${names.length - 5} more`] : "all")],
     ["Accepts", (row) => (row.local_only ? "mutual TLS, and plaintext from its own machine" : (MODES[row.mode] ?? row.mode))],
     ["Source", (row) => sourceOf(row, row.local_only ? prose(row.local_only) : "default")],
+    ["Workloads", ({ workloads: names = [] }) => (names.length ? [named(names.slice(0, 5).join(", ")), names.length > 5 && ` and ${names.length - 5} more`] : "all")],
   ] });
 }
 
