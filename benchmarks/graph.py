@@ -114,7 +114,7 @@ async def main(proxies: int) -> None:
         calls, RouteReports(), activity, clock, downtimes, long_polls=lambda _: (), scopes=ChangeScopes()
     )
     recorded = RecordedCallsApi(None, clock, lambda: None, ComparedNames, evaluate=None)  # type: ignore[arg-type]
-    api = ServiceGraphApi(calls, nodes, polling, clock, None, recorded, activity)
+    api = ServiceGraphApi(calls, nodes, polling, clock, None, recorded, activity, tuple)
     for number in range(proxies):
         said = Registration(service=f"workload-{number}", labels=(("version", "v1"),))
         await polling.register(asked(number, b"PUT", "/v1/registration", write(said)))

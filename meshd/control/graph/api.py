@@ -139,7 +139,7 @@ class ServiceGraphApi:
     """Sends the report of a proxy to the other control planes."""
     _calls: RecordedCallsApi
     _activity: ServiceActivity
-    _unreachable_peers: Callable[[], Iterable[str]] = tuple
+    _unreachable_peers: Callable[[], Iterable[str]]
     """Returns the names of the other control planes that do not respond."""
     _warned_at: float = attrs.field(default=0.0, init=False)
 
