@@ -64,7 +64,7 @@ def test_a_plain_sidecar_is_small(tmp_path: Path) -> None:
         assert "meshd.proxy.engine" in loaded, "the look at what is imported works"
         assert {name for name in loaded if name.partition(".")[0] in HEAVY} == set()
         assert "meshd.protocol.messages.proxy" not in loaded, "its classes are for a control plane"
-        assert not [name for name in loaded if "tunnels" in name]
+        assert not [name for name in loaded if name.endswith(("proxy.tunnels", "proxy.http.intercepts"))]
         assert resident_kib(program.process.pid) < MAX_SIDECAR_KIB
         assert program.stop() == 0
 
