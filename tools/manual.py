@@ -23,6 +23,8 @@ STYLE = ".md-typeset td code { word-break: normal; }\n.md-typeset table:not([cla
 CHANGELOG = "changelog.md"
 """The page of the site for CHANGELOG.md, which is outside docs/."""
 MOVED_PAGES = {
+    "concepts/failure-modes.md": "operate/recover.md",
+    "concepts/stored-data.md": "reference/state.md#personal-data-and-retention",
     "install/from-0.7.md": "install/upgrade.md#releases-before-080",
     "reference/older-releases.md": "install/upgrade.md#releases-before-080",
 }
