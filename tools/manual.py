@@ -34,7 +34,10 @@ Navigation = list[dict[str, "str | Navigation"]]
 
 
 def navigation(docs: Path) -> Navigation:
-    """The sections and pages that contents.md lists. The pages in a folder stand below the page of that name."""
+    """The sections and pages that contents.md lists. The pages in a folder stand below the page of that name.
+
+    The site also has the pages that are not listed, so that links to those for developers work.
+    """
     sections: Navigation = [{"Home": "index.md"}, {"All pages": "contents.md"}]
     contents = (docs / "contents.md").read_text("utf-8")
     for title, text in re.findall(r"^\| \*\*(.+?)\*\* \|(.*)$", contents, re.MULTILINE):

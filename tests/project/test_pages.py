@@ -17,6 +17,7 @@ from tools.reference.__main__ import FOLDERS, REFERENCE, pages
 MODULE = re.compile(r"`((?:meshd/)?[a-z_0-9]+(?:/[a-z_0-9]+)*/(?:[a-z_0-9]+\.py)?|[a-z_0-9]+\.py)`")
 LINK = re.compile(r"\]\((?!https?:|#)([^)#]+)(?:#[^)]*)?\)")
 SECTION = re.compile(r"\]\((?!https?:)([^)#]*)#([^)]+)\)")
+DEVELOPER_PAGES = frozenset((ROOT / "docs" / "develop").glob("*.md"))
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
@@ -40,11 +41,20 @@ def test_links_to_sections_lead_to_headings(page: Path) -> None:
     assert broken == [], "links to sections that do not exist"
 
 
-def test_the_index_has_all_pages() -> None:
-    index = ROOT / "docs" / "contents.md"
-    linked = {(index.parent / target).resolve() for target in LINK.findall(index.read_text(encoding="utf-8"))}
-    wanted = {*(ROOT / "docs").glob("*/*.md")}
+def test_the_index_has_all_pages_for_users_and_none_for_developers() -> None:
+    linked = linked_files(ROOT / "docs" / "contents.md")
+    wanted = {*(ROOT / "docs").glob("*/*.md")} - DEVELOPER_PAGES
     assert sorted(str(page.relative_to(ROOT)) for page in wanted - linked) == [], "pages that nobody finds"
+    assert linked & DEVELOPER_PAGES == set(), "list these in CONTRIBUTING.md instead"
+
+
+def test_contributing_has_all_pages_for_developers() -> None:
+    assert DEVELOPER_PAGES
+    assert DEVELOPER_PAGES - linked_files(ROOT / "CONTRIBUTING.md") == set(), "pages that nobody finds"
+
+
+def linked_files(page: Path) -> set[Path]:
+    return {(page.parent / target).resolve() for target in LINK.findall(page.read_text(encoding="utf-8"))}
 
 
 def without_code(page: Path) -> str:
