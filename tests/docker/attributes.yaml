@@ -1,4 +1,4 @@
-# The attributes of docs/reference/compose-attributes.md that concern the capture, in one healthy stack.
+# The attributes of docs/reference/compose.md that concern the capture, in one healthy stack.
 include: [{path: deploy/compose.yaml, project_directory: .}]
 
 x-server: &server

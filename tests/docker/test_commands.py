@@ -1,4 +1,4 @@
-"""Each command that starts one service also starts the mesh, with the `include` of docs/install/compose-operations.md."""
+"""Each command that starts one service also starts the mesh, with the `include` of docs/install/compose.md."""
 
 from __future__ import annotations
 
@@ -47,9 +47,7 @@ FURTHER_COMMANDS = (
 @pytest.fixture(scope="module")
 def engine(tmp_path_factory):
     with started(tmp_path_factory.mktemp("commands"), RELEASE) as running:
-        running.run(
-            "sed -i /COMPOSE_FILE/d .env; cat >compose.yaml", example("install/compose-operations.md", "include")
-        )
+        running.run("sed -i /COMPOSE_FILE/d .env; cat >compose.yaml", example("install/compose.md", "include"))
         running.run("cat >compose.override.yaml", OVERRIDE)
         running.run("umask 022; cat >mesh/strict.yaml", example("install/compose.md", "PeerAuthentication"))
         running.run("install -D /dev/stdin work/cgi-bin/caller", CALLER)

@@ -1,4 +1,4 @@
-"""docs/observe/compose.md with a real Prometheus and Alertmanager, and a restore with newer policies.
+"""docs/install/compose-operations.md with a real Prometheus and Alertmanager, and a restore with newer policies.
 
 The tests run in order, and each one continues with the containers of the previous one.
 """
@@ -25,7 +25,7 @@ pytestmark = [
     pytest.mark.skipif(bool(REASON), reason=REASON),
 ]
 
-PAGE = "observe/compose.md"
+PAGE = "install/compose-operations.md"
 MESH, SHOP = (f"docker compose --project-directory {each}" for each in ("meshd", "shop"))
 # The engine has no registry, so the images get the programs of this machine.
 IMAGES = r"""
@@ -70,7 +70,7 @@ def test_a_label_redirects_www(engine):
 
 
 def test_the_alerts_about_visitors_fire(engine):
-    follow(engine, PAGE)
+    follow(engine, PAGE, "Start Prometheus and Alertmanager")
     engine.until(query("count(up == 1) == 4"), '"value"')
     shorten = "-i -e 's/for: .*/for: 0s/' -e s/15s/5s/g /data/meshd-alerts.yaml /data/prometheus.yml"
     engine.run(f"docker run --rm -v meshd_prometheus:/data --user 65532 busybox:local sed {shorten}")

@@ -108,7 +108,7 @@ def assert_calls_work(engine):
 
 
 def test_the_page_works(engine):
-    follow(engine, "install/compose.md")
+    follow(engine, "install/compose.md", "One mesh for all projects")
     assert " ! " not in engine.run(CHECK), "it has a warning"
     logs = engine.run("docker ps --all --quiet | xargs -n1 docker logs 2>&1")
     assert "INFO ready" in logs
@@ -172,8 +172,8 @@ def test_down_of_one_project_leaves_the_others_running(engine):
 
 
 @pytest.mark.long
-def test_the_page_about_closed_networks_works(engine):
-    follow(engine, "install/docker-gaps.md")
+def test_the_section_about_closed_networks_works(engine):
+    follow(engine, "install/compose.md", "Closed networks")
 
 
 @pytest.mark.long

@@ -85,7 +85,7 @@ docker run --rm $fetch http://$address/ || echo refused
 
 def start(image):
     """The steps of the manual, and STRICT."""
-    manual = commands_of("install/docker.md", "meshd-docker").replace("sudo meshd check", "")
+    manual = commands_of("install/compose.md", "meshd-docker").replace("sudo meshd check", "")
     policy = example("install/compose.md", "PeerAuthentication")
     return f"{PREPARATION.replace('IMAGE', str(image.resolve()))}{{\n{manual}\n}} >&2{START.replace('POLICY', policy)}"
 

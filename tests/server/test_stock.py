@@ -103,8 +103,8 @@ def test_meshd_finds_the_limits_of_its_unit(machine):
 
 
 def test_the_compose_page_works_behind_ufw(machine):
-    follow(machine, "install/compose.md")
-    machine.run("cat >shop/compose.override.yaml", example("install/docker-gaps.md", "enable_icc"))
+    follow(machine, "install/compose.md", "One mesh for all projects")
+    machine.run("cat >shop/compose.override.yaml", example("install/compose.md", "enable_icc"))
     machine.run("sed -i s/shop.localhost/shop.localhost,shop.test/ shop/compose.yaml")
     machine.run("cd shop; docker compose down; docker compose up --detach")
     machine.run(f"docker run --detach --name intruder --network shop_default --init busybox sh -c '{INTRUDER}'")

@@ -47,9 +47,17 @@ def commands_of(page: str, word: str) -> str:
     return str(found)
 
 
-def follow(engine, page):
-    """Save the files of a page, and run its commands. The output must have each line that the page shows."""
-    steps = list(STEP.finditer(read_page(page)))
+def steps_of(page: str, heading: str | None = None) -> list[re.Match[str]]:
+    """The steps of a page, or of one of its sections with the subsections."""
+    text = read_page(page)
+    if heading is not None:
+        (text,) = re.findall(rf"^## {re.escape(heading)}\n(.*?)(?=^## |\Z)", text, re.MULTILINE | re.DOTALL)
+    return list(STEP.finditer(text))
+
+
+def follow(engine, page, heading=None):
+    """Save the files of a page or section, and run its commands. The output must have each line that it shows."""
+    steps = steps_of(page, heading)
     for step, following in zip(steps, [*steps[1:], None], strict=True):
         if step["file"]:
             engine.run(f"umask 022; cat >{step['file']}", step["text"])
