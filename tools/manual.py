@@ -23,6 +23,11 @@ STYLE = ".md-typeset td code { word-break: normal; }\n.md-typeset table:not([cla
 CHANGELOG = "changelog.md"
 """The page of the site for CHANGELOG.md, which is outside docs/."""
 MOVED_PAGES = {
+    "install/docker.md": "install/compose.md",
+    "install/docker-gaps.md": "install/compose.md#closed-networks",
+    "observe/compose.md": "install/compose-operations.md",
+    "reference/compose-attributes.md": "reference/compose.md#compose-attributes",
+    "reference/compose-override.md": "reference/compose.md#the-override-file",
     "concepts/failure-modes.md": "operate/recover.md",
     "concepts/stored-data.md": "reference/state.md#personal-data-and-retention",
     "install/from-0.7.md": "install/upgrade.md#releases-before-080",
