@@ -53,6 +53,15 @@ listeners:
   virtualInbound:
     chains:
       0.0.0.0_80, port 80, plaintext:
+        filters:
+        - deny:
+          - name: authorizer_sample
+            reason: 'authorizer sample can check only HTTP requests, and this connection has another protocol: declare
+              the port as tcp, in its service or with --protocol'
+            rules:
+            - operations:
+              - {}
+          type: Authorization
         match: {destination_port: 80, transport_protocol: raw_buffer}
         tcp:
           clusters:

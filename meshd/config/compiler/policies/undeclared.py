@@ -1,4 +1,4 @@
-"""Denies the TCP connections that would skip a Password, an AccessList or an Adapter. Pure.
+"""Denies the TCP connections that would skip a Password, an AccessList, an Adapter or an HTTP authorizer. Pure.
 
 At a port without a declared protocol, the client decides whether a sidecar reads its bytes as HTTP. The application may
 still find a request in them, with any host, path and header. So only the conditions for the connection limit the denial.
@@ -14,6 +14,7 @@ from meshd.protocol.snapshot.filters import (
     Authorization,
     AuthorizationPolicy,
     AuthorizationRule,
+    ExternalAuthorization,
     FilterSpec,
     Operation,
     Scoped,
@@ -25,13 +26,13 @@ def tcp_denials(http: tuple[FilterSpec, ...], tcp: tuple[FilterSpec, ...], port:
     policies = []
     for spec in http:
         names = ", ".join(_skipped_resources(spec, tcp))
-        rule = spec.rule if isinstance(spec, Scoped) else AuthorizationRule()
-        if names and (not port or rule.includes_port(port)):
+        rules = tuple(_for_connections(rule) for rule in _scope(spec, port) if not port or rule.includes_port(port))
+        if names and rules:
             reason = (
                 f"{names} can check only HTTP requests, and this connection has another protocol: declare the port as "
                 "tcp, in its service or with --protocol"
             )
-            policies.append(AuthorizationPolicy(names.replace(" ", "_"), (_for_connections(rule),), reason=reason))
+            policies.append(AuthorizationPolicy(names.replace(" ", "_"), rules, reason=reason))
     return (Authorization(deny=tuple(policies)),) if policies else ()
 
 
@@ -43,7 +44,17 @@ def _skipped_resources(spec: FilterSpec, tcp: tuple[FilterSpec, ...]) -> tuple[s
         return tuple(each.resource for each in inner.lists if each.by.startswith("request.") or not is_enforced)
     if isinstance(spec, Scoped):
         return spec.resources
+    if isinstance(spec, ExternalAuthorization):
+        is_enforced = any(isinstance(each, ExternalAuthorization) for each in tcp)
+        return () if is_enforced else (f"authorizer {spec.provider}",)
     return (spec.resource,) if isinstance(spec, Adapter) else ()
+
+
+def _scope(spec: FilterSpec, port: int) -> tuple[AuthorizationRule, ...]:
+    """The rules that select the requests of a filter at this port."""
+    if isinstance(spec, ExternalAuthorization):
+        return () if port in spec.own_ports else tuple(rule for policy in spec.policies for rule in policy.rules)
+    return (spec.rule if isinstance(spec, Scoped) else AuthorizationRule(),)
 
 
 def _for_connections(rule: AuthorizationRule) -> AuthorizationRule:
