@@ -176,7 +176,7 @@ FILTERS: Final = (
     FilterRegistration(
         "authorization",
         Authorization,
-        (_counting_factory(RequestAuthorization),),
+        (lambda rules, context: RequestAuthorization(rules, context.registry, context.log_default),),
         _counting_factory(ConnectionAuthorization),
     ),
     FilterRegistration("access-list", AccessLists, (factories.access_list,), factories.connection_access_list),

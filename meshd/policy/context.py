@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 import attrs
 
@@ -16,12 +16,18 @@ from meshd.telemetry.metrics.prometheus import Registry
 
 if TYPE_CHECKING:
     from meshd.net.abc import Network, Resolver
+    from meshd.net.address import Address
     from meshd.net.forward_proxy import ForwardProxy
     from meshd.net.http.headers import ResponseHead
     from meshd.net.timers import Timers
     from meshd.policy.limits.leases.ledger import LeaseStore
     from meshd.policy.outages import Outages
     from meshd.request.exchange import Exchange, Reply, Subrequest, SubrequestResult
+
+
+REFUSED: Final = "a request was refused"
+HEADER_REMOVED: Final = "a header was removed from a request"
+"""The events of a ``DefaultLog``."""
 
 
 class Randomness(Protocol):
@@ -119,6 +125,20 @@ async def run_inline(function: Callable[[], bool]) -> bool:
     return function()
 
 
+class DefaultLog(Protocol):
+    """Tells the operator that a safe default has refused or changed a request.
+
+    The access log has no reason, and a gateway sends none to its clients.
+    """
+
+    def __call__(self, event: str, reason: str, peer: Address, /) -> None:
+        """``reason`` has the cause and the setting that turns it off, and nothing that a client can choose."""
+
+
+def log_nothing(_event: str, _reason: str, _peer: Address, /) -> None:
+    """The ``DefaultLog`` of explanations."""
+
+
 @attrs.frozen
 class FilterContext:
     """The context of all filters in one snapshot."""
@@ -152,6 +172,7 @@ class FilterContext:
     """A filter adds a function that returns the bytes of its child process, so that they count in that limit."""
     list_watchers: Sequence[Callable[[str], None]] = ()
     """Each is called with the file or URL of a list that has new content."""
+    log_default: DefaultLog = log_nothing
 
     def report_problem(self, resource: str, part: str, problem: str) -> None:
         """Report a problem until a snapshot no longer has it."""

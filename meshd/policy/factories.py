@@ -147,10 +147,10 @@ def https_redirector(specification: HttpsRedirect, _context: FilterContext) -> A
     return HttpsRedirector(specification)
 
 
-def local_sites(specification: LocalSites, _context: FilterContext) -> LocalSitesFilter:
+def local_sites(specification: LocalSites, context: FilterContext) -> LocalSitesFilter:
     from meshd.policy.localhost import LocalSitesFilter
 
-    return LocalSitesFilter(specification)
+    return LocalSitesFilter(specification, context.log_default)
 
 
 def quota(specification: Quotas, context: FilterContext) -> AnyFilter:

@@ -6,7 +6,7 @@ from typing import Final
 
 from meshd.net.http.headers import ResponseHead
 from meshd.policy.cidr import compile_blocks
-from meshd.policy.context import filter_step
+from meshd.policy.context import REFUSED, DefaultLog, filter_step
 from meshd.protocol.snapshot.filters import LocalSites
 from meshd.protocol.snapshot.matches import MatchKind, Recorder, StringMatch
 from meshd.protocol.snapshot.matching import compile_any, compile_string
@@ -27,7 +27,8 @@ class LocalSitesFilter:
 
     decides_only = True
 
-    def __init__(self, specification: LocalSites) -> None:
+    def __init__(self, specification: LocalSites, log_default: DefaultLog) -> None:
+        self._log_default = log_default
         self._is_site = compile_any(specification.hosts)
         self._is_local_name = compile_string(LOCAL_AUTHORITY)
         self._is_client = compile_blocks(specification.clients)
@@ -48,6 +49,7 @@ class LocalSitesFilter:
     def request(self, exchange: Exchange) -> Reply | None:
         if not self._covers(exchange.request.authority) or self._admits(exchange.connection, exchange.remote_host):
             return None
+        self._log_default(REFUSED, REASON, exchange.connection.peer)
         return Reply(403, REASON.encode(), detail=_DETAIL, reason=REASON)
 
     def response(self, exchange: Exchange, response: ResponseHead) -> None:

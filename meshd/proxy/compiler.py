@@ -157,6 +157,7 @@ def filter_context(deps: EngineDependencies, claim: FilterStateClaim) -> FilterC
         memory_limit=deps.limits.memory,
         child_memory=deps.child_memory,
         list_watchers=deps.list_watchers,
+        log_default=deps.log_default,
     )
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import random
 import sys
 from collections.abc import Awaitable, Callable
@@ -39,6 +40,8 @@ if TYPE_CHECKING:
 
 UNLOADED = "the configuration of a service"
 """The name under which a proxy reports a part that it cannot load, in the place of a resource."""
+
+_log = logging.getLogger(__name__)
 
 
 def ignore_ejection(_cluster: str, _host: str, _ejection: Ejection | None) -> None:
@@ -88,6 +91,11 @@ class EngineDependencies:
     """Writes the access log; None: no access log."""
     log_limit: LogLimit = attrs.field(default=attrs.Factory(lambda self: LogLimit(self.timers), takes_self=True))
     """Limits log messages that clients and servers can cause frequently."""
+    _default_log: LogLimit = attrs.field(
+        init=False,
+        default=attrs.Factory(lambda self: LogLimit(self.timers, first=1, period=1 * HOURS), takes_self=True),
+    )
+    """One message for each reason is enough: scanners and browsers cause these events all the time."""
     others: OtherWorkers = NoOtherWorkers()
     """The other processes of the same proxy."""
     on_ejection: Callable[[str, str, Ejection | None], None] = ignore_ejection
@@ -151,6 +159,10 @@ class EngineDependencies:
         """Send a request of a filter's background work to a cluster."""
         nowhere = Address("", 0)
         return self.background_client.send(ConnectionInfo(Direction.OUTBOUND, nowhere, nowhere, 0), subrequest)
+
+    def log_default(self, event: str, reason: str, peer: Address, /) -> None:
+        """The ``DefaultLog`` of filters."""
+        self._default_log.log(_log, logging.INFO, event, kind={"reason": reason}, extra={"peer": peer.host})
 
     def on_problem(self, resource: str, part: str, problem: str, /) -> None:
         """Report why the proxy cannot apply a part of a resource; "" when it can again."""

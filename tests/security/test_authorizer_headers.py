@@ -8,7 +8,7 @@ from meshd.policy.ext_authz.headers import MAX_SEPARATORS, reserved_spellings
 from tests.support.builders.resources import http_gateway, mesh_config, resource
 from tests.support.fakes.backends import answer
 from tests.support.mesh.nginx import SETTING, config_map, ingress
-from tests.support.mesh.proxies import GATEWAY, start_proxy
+from tests.support.mesh.proxies import GATEWAY, logged_reasons, start_proxy
 
 FORGED = dict.fromkeys(
     ("x-user", "x_user", "x.user", "x-key", "x_key", "x-auth-email", "x_auth_email", "a-role"), "forged"
@@ -44,6 +44,16 @@ async def test_a_client_cannot_set_them(nursery, autojump_clock, configuration, 
     proxy.login.default = answer(status)
     assert await proxy.status(path, FORGED | KEPT) == 200
     assert received(proxy) == KEPT
+
+
+async def test_the_log_says_why_they_are_removed(nursery, autojump_clock, caplog):
+    caplog.set_level("INFO")
+    proxy = await start_proxy(nursery, checked())
+    assert await proxy.status("/public", KEPT) == 200
+    assert logged_reasons(caplog) == []
+    assert await proxy.status("/public", FORGED) == 200
+    (reason,) = logged_reasons(caplog)
+    assert "headersToUpstreamOnAllow" in reason
 
 
 async def test_the_authorizer_gets_a_header_that_it_also_returns(nursery, autojump_clock):

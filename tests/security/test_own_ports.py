@@ -177,6 +177,14 @@ async def test_who_can_use_the_console(tmp_path, nursery, owner, is_trusted):
     assert (await get("/debug/nodes", headers=bearer(control.operators.add("anna", Role.VIEWER)[1]))).status == 200
 
 
+async def test_the_log_says_how_a_user_gets_to_the_console(tmp_path, nursery, caplog):
+    caplog.set_level("INFO")
+    control = await start_control(tmp_path, nursery, port_access=access_of(OTHER))
+    assert (await FakeClient(control.network).get(OPERATORS, "/debug/nodes", host="localhost")).status == 401
+    (reason,) = (each.reason for each in caplog.records if each.message == "a request was refused")
+    assert f"sudo usermod -aG {GROUP} {OTHER}" in reason
+
+
 async def test_a_whole_control_plane_checks_each_connection_once(monkeypatch, autojump_clock):
     access = access_of(None)
     monkeypatch.setattr("meshd.testing.machines.ProcessDependencies", partial(ProcessDependencies, port_access=access))

@@ -36,7 +36,7 @@ from tests.support.builders.sites import Store
 from tests.support.builders.tokens import basic
 from tests.support.fakes.backends import FakeClient
 from tests.support.mesh.nginx import SETTING, ingress
-from tests.support.mesh.proxies import CLIENT, GATEWAY, HOST, SERVICES, start_proxy
+from tests.support.mesh.proxies import CLIENT, GATEWAY, HOST, SERVICES, logged_reasons, start_proxy
 
 WEB = "route: [{destination: {host: web}}]"
 SERVICE = Destination("web.default.svc.cluster.local", 9080)
@@ -86,6 +86,16 @@ async def test_a_local_site_responds_only_to_its_machine(nursery, autojump_clock
     proxy = await start_proxy(nursery, text, GATEWAY)
     assert await proxy.status(host=host) == 403
     assert await seen_from(proxy, HOST, nursery).status(host=host) != 403
+
+
+async def test_the_log_says_once_why_a_local_site_refuses(nursery, autojump_clock, caplog):
+    caplog.set_level("INFO")
+    proxy = await start_proxy(nursery, published("shop.localhost"), GATEWAY)
+    assert await seen_from(proxy, HOST, nursery).status(host="shop.localhost") == 200
+    assert logged_reasons(caplog) == []
+    assert [await proxy.status(host="shop.localhost") for _ in range(3)] == [403] * 3
+    (reason,) = logged_reasons(caplog)
+    assert "LOCALHOST_CLIENTS" in reason
 
 
 async def test_no_spelling_and_no_header_opens_a_local_site(nursery, autojump_clock):
@@ -265,6 +275,15 @@ async def test_a_password_reaches_no_other_path_of_its_site(nursery, autojump_cl
     proxy = await start_sites(nursery, CATCH_ALL + password)
     assert await proxy.status("/api", headers, host=host) == 200
     assert proxy.received("authorization") == (headers["authorization"] if arrives else None)
+
+
+async def test_the_log_says_why_credentials_are_removed(nursery, autojump_clock, caplog):
+    caplog.set_level("INFO")
+    proxy = await start_sites(nursery, CATCH_ALL + ingress_policy("Password", "a", USERS, to("paths: [/a]")))
+    assert await proxy.status("/c", ANN) == 200
+    (reason,) = logged_reasons(caplog)
+    assert "Password istio-system/a" in reason
+    assert "forwardHeader: true" in reason
 
 
 async def test_an_application_can_ask_for_a_password(nursery, autojump_clock):

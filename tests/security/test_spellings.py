@@ -14,7 +14,7 @@ from tests.support.builders.exchanges import connection
 from tests.support.builders.resources import http_gateway, mesh_config, resource
 from tests.support.builders.snapshots import exact
 from tests.support.fakes.backends import answer
-from tests.support.mesh.proxies import GATEWAY, start_proxy
+from tests.support.mesh.proxies import GATEWAY, logged_reasons, start_proxy
 
 PROVIDER = mesh_config("extensionProviders: [{name: a, envoyExtAuthzHttp: {service: login.test, port: 80}}]")
 LITERAL = {"meshd.dev/all-spellings": "false"}
@@ -51,12 +51,14 @@ async def test_a_condition_on_the_path_with_its_query(nursery, autojump_clock, a
 
 
 @pytest.mark.parametrize(("action", "field"), [("DENY", "paths"), ("CUSTOM", "paths"), ("ALLOW", "notPaths")])
-async def test_the_reason_names_the_annotation_that_compares_literally(nursery, autojump_clock, action, field):
+async def test_the_reason_names_the_annotation_that_compares_literally(nursery, autojump_clock, caplog, action, field):
+    caplog.set_level("INFO")
     proxy = await start_proxy(nursery, policy(action, {field: ["/admin"]}))
     proxy.login.default = answer(403)
     for path, names_it in (("/admin", False), ("/ADMIN", True)):
         response = await proxy.client.request(proxy.address(80), "GET", path, host="a.test")
         assert (b"meshd.dev/all-spellings" in response.headers.get(b"x-meshd-reason")) == names_it
+        assert any("meshd.dev/all-spellings" in reason for reason in logged_reasons(caplog)) == names_it
     proxy.load(policy(action, {field: ["/admin"]}, annotations=LITERAL))
     assert [await proxy.status(path) for path in ("/admin", "/ADMIN", "//admin")] == [403, 200, 200]
 

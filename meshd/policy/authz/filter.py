@@ -20,6 +20,7 @@ from meshd.net.http.headers import RequestHead, ResponseHead
 from meshd.policy.authz.attributes import Subject
 from meshd.policy.authz.index import find_first
 from meshd.policy.authz.rules import Rule, compile_rules, method_override_values
+from meshd.policy.context import REFUSED, DefaultLog, log_nothing
 from meshd.protocol.snapshot.filters import Authorization
 from meshd.protocol.snapshot.matches import Recorder, Step
 from meshd.request.exchange import ConnectionInfo, Denial, Exchange, Reply
@@ -111,12 +112,18 @@ class _Rules:
             return False
         return not self._has_allow_policies or self._find_allow(subject) is not None
 
-    def reason(self, rule: Rule | None, subject: Subject) -> str:
+    def spelling_note(self, rule: Rule | None, subject: Subject) -> str:
+        """That of the DENY rule, or else of the first ALLOW rule that has one."""
+        if rule is not None and rule.policy in self._reasons:
+            return ""
+        notes = (each.spelling_note(subject) for each in (self._spelled_allow if rule is None else (rule,)))
+        return next(filter(None, notes), "")
+
+    def reason(self, rule: Rule | None, subject: Subject, spelling_note: str = "") -> str:
         """One sentence with the policy, the rule and the field."""
         if rule is not None and rule.policy in self._reasons:
             return self._reasons[rule.policy]
-        notes = (each.spelling_note(subject) for each in (self._spelled_allow if rule is None else (rule,)))
-        reason = self._describe(rule, subject) + next(filter(None, notes), "")
+        reason = self._describe(rule, subject) + spelling_note
         invalid = [name for name in self._invalid[:_MAX_POLICIES_SHOWN] if name in reason]
         return (
             f"{reason}; because of errors in {' and '.join(invalid)}, more requests are denied than configured"
@@ -193,12 +200,15 @@ class RequestAuthorization:
         ConfigError: a rule is invalid.
     """
 
-    __slots__ = ("_challenges", "_rules")
+    __slots__ = ("_challenges", "_log_default", "_rules")
     decides_only = True
     """``response`` does nothing, so the filter chain does not need to call it (``proxy/compiler.py``)."""
 
-    def __init__(self, specification: Authorization, registry: Registry | None = None) -> None:
+    def __init__(
+        self, specification: Authorization, registry: Registry | None = None, log_default: DefaultLog = log_nothing
+    ) -> None:
         """``registry``: for the counters of decisions."""
+        self._log_default = log_default
         self._rules = _Rules(specification, registry, http=True)
         self._challenges = {each.name: each.challenge.encode() for each in specification.deny if each.challenge}
 
@@ -211,7 +221,9 @@ class RequestAuthorization:
             exchange.allowed_by = decision
             return None
         rule = decision if isinstance(decision, Rule) else None
-        reply = Reply(403, body=DENIED_BODY, detail=_detail(rule), reason=rules.reason(rule, exchange))
+        if note := rules.spelling_note(rule, exchange):
+            self._log_default(REFUSED, note.removeprefix("; "), exchange.connection.peer)
+        reply = Reply(403, body=DENIED_BODY, detail=_detail(rule), reason=rules.reason(rule, exchange, note))
         if rule is not None and rule.policy in self._challenges:
             reply.status, reply.headers = 401, ((b"www-authenticate", self._challenges[rule.policy]),)
         return reply

@@ -22,7 +22,7 @@ from meshd.policy.authz.attributes import Subject
 from meshd.policy.authz.filter import DENIED_BODY, ConnectionSubject
 from meshd.policy.authz.index import find_first
 from meshd.policy.authz.rules import Rule, compile_rules
-from meshd.policy.context import FilterContext, filter_step
+from meshd.policy.context import HEADER_REMOVED, REFUSED, FilterContext, filter_step
 from meshd.policy.ext_authz.headers import checked_headers, forged_pattern
 from meshd.policy.ext_authz.result import Verdict, edit_headers, edit_request
 from meshd.policy.metadata import compile_metadata_match
@@ -100,7 +100,17 @@ class ExternalAuthorizer:
         ConfigError: a rule, or a header for the authorizer, is invalid.
     """
 
-    __slots__ = ("_checked", "_counters", "_enabled", "_forged", "_hints", "_protocol", "_rules", "_specification")
+    __slots__ = (
+        "_checked",
+        "_counters",
+        "_enabled",
+        "_forged",
+        "_hints",
+        "_log_default",
+        "_protocol",
+        "_rules",
+        "_specification",
+    )
 
     def __init__(
         self, specification: ExternalAuthorization, context: FilterContext, hints: _Hints | None = None
@@ -111,6 +121,7 @@ class ExternalAuthorizer:
         self._protocol = authorizer_protocol_for(specification, context)
         self._counters = Counters(context.registry)
         self._enabled = None if specification.only_if is None else compile_metadata_match(specification.only_if)
+        self._log_default = context.log_default
         self._forged = NameGroups(forged_pattern(specification).encode())
         self._checked = tuple(name.encode() for name in checked_headers(specification))
 
@@ -137,7 +148,9 @@ class ExternalAuthorizer:
         self._remove_checked_headers(exchange)
         outcome = self._apply(exchange, result, self._rules.reason_prefix(rule))
         if isinstance(outcome, Reply):
-            outcome.reason += "" if rule is None else rule.spelling_note(exchange)
+            if rule is not None and (note := rule.spelling_note(exchange)):
+                outcome.reason += note
+                self._log_default(REFUSED, note.removeprefix("; "), exchange.connection.peer)
             return outcome
         response = await next(exchange)
         edit_headers(response.head.headers, outcome.response)
@@ -148,6 +161,12 @@ class ExternalAuthorizer:
         if not headers.has_any(self._forged):
             return
         headers.cut(self._forged)
+        if not self._specification.resource:
+            reason = (
+                f"only the authorizer {self._specification.provider} may set its headersToUpstreamOnAllow: "
+                "if clients need one of them, take it off that list"
+            )
+            self._log_default(HEADER_REMOVED, reason, exchange.connection.peer)
         if self._specification.reroute:
             # A forged header may have selected the route.
             exchange.reroute = True

@@ -8,7 +8,7 @@ from meshd.grouping import grouped
 from meshd.policy.authz.aliases import current_route
 from meshd.policy.authz.attributes import path
 from meshd.policy.authz.rules import compile_scope
-from meshd.policy.context import FilterContext, filter_step
+from meshd.policy.context import HEADER_REMOVED, FilterContext, filter_step
 from meshd.policy.passwords.filter import Checked, PasswordFilter
 from meshd.policy.passwords.verifier import credentials_of, remove_credentials
 from meshd.protocol.snapshot.filters import CredentialRemoval, RoutePasswords
@@ -59,6 +59,7 @@ class CredentialRemover:
     """
 
     def __init__(self, specification: CredentialRemoval, context: FilterContext) -> None:
+        self._log_default = context.log_default
         self._sites = [
             (compile_scope(rule, "", 0).test, PasswordFilter(password, context))
             for rule, password in specification.sites
@@ -71,5 +72,10 @@ class CredentialRemover:
             for is_site, password in self._sites:
                 if is_site(exchange) and await password.may_have_user(credentials.user):
                     remove_credentials(exchange, credentials)
+                    reason = (
+                        f"no path of the site gets the credentials of the users of {password.resource}: "
+                        "if the application needs them, set forwardHeader: true"
+                    )
+                    self._log_default(HEADER_REMOVED, reason, exchange.connection.peer)
                     break
         return await next(exchange)

@@ -105,3 +105,8 @@ async def start_proxy(
     proxy = Proxy(attributes, running, identity, app, login, FakeClient(network.machine(CLIENT), nursery))
     proxy.load(text)
     return proxy
+
+
+def logged_reasons(caplog):
+    """The reasons in the log for requests that a default has refused or changed."""
+    return [each.reason for each in caplog.records if each.name == "meshd.proxy.dependencies"]

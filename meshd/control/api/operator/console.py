@@ -200,7 +200,7 @@ class OperatorApi:
         hint = "send the credential from `meshd operator add` in the header authorization: Bearer ..."
         if path == "/metrics" and not client.is_private:
             reason = "clients with public addresses need a credential for metrics"
-            client.log_refusal(reason)
+            client.log_refusal(f"{reason}: {hint}")
             raise Refusal(401, "no_credential", reason, hint=hint)
         if path in PUBLIC_PATHS:
             return
@@ -210,8 +210,8 @@ class OperatorApi:
             # Prometheus has its own user, and the list shows no more than the metrics do.
             return
         if distrust := await client.check_user():
-            client.log_refusal(distrust.reason)
             hint = f"{distrust.hint}, or log in with a credential from `meshd operator add`"
+            client.log_refusal(f"{distrust.reason}: {hint}")
             raise Refusal(401, "untrusted_user", distrust.reason, hint=hint)
 
     def _has_allowed_host(self, stream: ServerStream) -> bool:
