@@ -101,7 +101,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stage: [upgrades, nodes, oversized, slow, modules, schedules, internals, versions, artefacts, libraries]
+        stage: [upgrades, nodes, oversized, incidents, slow, modules, schedules, internals, versions, artefacts, libraries]
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     container: *debian

@@ -54,8 +54,10 @@ def looks(*names):
         yield look["name"], [line for line in look["check"] if line["part"] == "incidents"], look["console"]
 
 
-def test_the_first_line_names_the_place():
-    for name, lines, console in looks(*PLACES):
+# The incidents take 45 minutes in one shop, and most of that time is waiting.
+@pytest.mark.parametrize("names", [list(PLACES)[:10], list(PLACES)[10:]], ids=["first_half", "second_half"])
+def test_the_first_line_names_the_place(names):
+    for name, lines, console in looks(*names):
         if name:
             assert lines[0]["text"].startswith(f"{PLACES[name]}: "), (name, lines)
             # Callers stop using a lost host after some time.
