@@ -30,9 +30,14 @@ def _effect(feature: Feature) -> str:
     return "refuses the requests" if SUBSTITUTED.issuperset(feature.covers) else "accepts no changes"
 
 
+def _is_for_proxies(feature: Feature) -> bool:
+    """Only control planes read a registration."""
+    return bool(feature.name) and not all(part.startswith("Registration.") for part in feature.covers)
+
+
 def page() -> str:
     """The text of the page."""
-    features = sorted((feature for feature in FEATURES if feature.name), key=lambda feature: feature.name.lower())
+    features = sorted(filter(_is_for_proxies, FEATURES), key=lambda feature: feature.name.lower())
     if not features:
         return f"{HEAD}\nThis version has no such setting.\n"
     rows = "".join(f"| {feature.name} | {_effect(feature)} |\n" for feature in features)
