@@ -80,6 +80,7 @@ FIRST_FORMAT_WITH = {
     "rollout": 9,
     "guard": 9,
     "local-ca": 13,
+    "namespace directory": 14,
 }
 """``operators`` stands for all commands of operators: also bans, the history, and the rotation of the root."""
 
@@ -321,6 +322,9 @@ class Recording:
         for name in ("quota", "federation", "ingress", "rollout", "local-ca"):
             if self.has(name):
                 self.write_configuration(name)
+        if self.has("namespace directory"):
+            (self.programs.directory / "store/namespace=team").mkdir()
+            self.write_configuration("team", "store/namespace=team")
         self.start_control_plane()
         self.start_sidecar("ratings", self.bind_flags())
         self.start_sidecar("reviews")
@@ -340,10 +344,13 @@ class Recording:
 
     def start_proxy(self, name: str, line: str, account: str) -> None:
         self.tokens[name] = self.create_token(account)
+        # The control plane keeps its certificate from the former root for some seconds after a rotation.
+        roots = (self.programs.directory / "control/ca/root.pem").read_text() + self.facts.get("former_root", "")
+        (self.programs.directory / f"{name}.pem").write_text(roots)
         self.programs.start(
             name,
             f"{line} --state {name} --admin off --health off --stats off --drain-timeout 1"
-            f" --control https://{self.address('api')} --trust-bundle control/ca/root.pem --token {self.tokens[name]}",
+            f" --control https://{self.address('api')} --trust-bundle {name}.pem --token {self.tokens[name]}",
         )
 
     def start_sidecar(self, name: str, flags: str = "") -> None:
@@ -464,6 +471,8 @@ class Recording:
             facts["spiffe_bundle"] = json.loads(self.fetch("api", "/v1/spiffe-bundle") or b"")
         if self.has("recorded calls"):
             facts["recorded_calls"] = programs.run("propose record")
+        if self.has("namespace directory"):
+            facts["team_quota"] = programs.query("quota team/all")
         if self.has("rollout"):
             facts["rollouts"] = programs.query("rollout status")
 
@@ -478,7 +487,9 @@ class Recording:
         self.programs.run(f"backup {self.output}/backup.tar.gz --state control")
         self.write_configuration("kubeconfig", ".")
         cluster = f"kubernetes://{self.programs.directory}/kubeconfig.yaml"
-        self.programs.run(f"backup {self.output}/cluster-backup.tar.gz --state control --store {cluster}")
+        # The whole state names its own store, and `meshd backup` refuses another one.
+        shutil.copytree(self.programs.directory / "control/ca", self.programs.directory / "cluster/ca")
+        self.programs.run(f"backup {self.output}/cluster-backup.tar.gz --state cluster --store {cluster}")
         self.facts["cluster_object"] = CLUSTER_OBJECT
 
     def record_large_mesh(self) -> None:

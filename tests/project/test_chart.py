@@ -471,6 +471,7 @@ def test_the_schema_names_each_misspelt_value(capfd) -> None:
         "3a17b2807",
         "10d0978b0",
         "7263e8592",
+        "2952e8162",
     ],
 )
 def test_the_values_of_earlier_releases_work_without_newer_defaults(commit, tmp_path, monkeypatch) -> None:

@@ -14,8 +14,8 @@ from meshd.protocol.snapshot.codec import Codecs
 from meshd.protocol.snapshot.formats import FEATURES, FIRST_FORMAT, FORMAT, Feature, features_by_part
 from tests.protocol.snapshot.schema import operators, schema
 
-RECORD = Path(__file__).parent / "formats" / f"{FIRST_FORMAT}.txt"
-"""What the last release has, as its own code said (``schema.py``)."""
+RECORDS = {int(path.stem): path for path in (Path(__file__).parent / "formats").glob("*.txt")}
+"""What each frozen format has, as its own code said (``schema.py``)."""
 
 NEVER_WRITTEN = {"Listener.needs_aliases", "Listener.needs_first_line"}
 
@@ -30,15 +30,18 @@ STRICTER_DEFAULTS = {"Operation.confines_paths", "Operation.all_spellings"}
 """A proxy of the last release gets these without a setting, so it goes on with its own default and takes changes."""
 
 
-def released() -> dict[str, str]:
-    return dict(line.split(": ", 1) for line in RECORD.read_text(encoding="utf-8").splitlines())
+def released(number: int = FIRST_FORMAT) -> dict[str, str]:
+    return dict(line.split(": ", 1) for line in RECORDS[number].read_text(encoding="utf-8").splitlines())
 
 
-def test_a_proxy_of_the_last_release_gets_exactly_what_its_format_has() -> None:
-    features = features_by_part(FEATURES)
-    known, now = released(), schema(lambda part: part not in features)
+@pytest.mark.parametrize("number", sorted({FIRST_FORMAT, *RECORDS}))
+def test_a_proxy_of_a_frozen_format_gets_exactly_what_that_format_has(number: int) -> None:
+    features = features_by_part(feature for feature in FEATURES if feature.since > number)
+    known, now = released(number), schema(lambda part: part not in features)
     new = sorted(now.keys() - known.keys())
-    assert new == [], "write a line for each into FEATURES of meshd/protocol/snapshot/formats.py"
+    assert new == [], (
+        f"write a line for each into FEATURES of meshd/protocol/snapshot/formats.py, with a format above {number}"
+    )
     changed = {part: (known[part], now[part]) for part in now.keys() & known.keys() if known[part] != now[part]}
     assert changed == {}, (
         "released proxies read these otherwise. A class that a union has gained is a line of FEATURES; "
