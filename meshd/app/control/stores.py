@@ -157,6 +157,7 @@ def _open_etcd(settings: ControlSettings, state: Path, deps: ProcessDependencies
     marks = [state / ETCD_MARK]
     if settings.state_key is not None:
         marks.append(state / SHARED_ETCD_MARK)
+    last_valid = LastValidResourceStore(state / "last-good")
     store = EtcdStore(
         lambda: etcd_client(etcd, deps),
         etcd.prefix,
@@ -164,6 +165,7 @@ def _open_etcd(settings: ControlSettings, state: Path, deps: ProcessDependencies
         lambda texts: with_settings_of(texts, settings.mesh),
         Loader(without_certificate=settings.without_certificate, on_bug=report_resource_bug),
         tuple(marks),
+        had_other_store=lambda: bool(last_valid.recall()[0]),
     )
     # etcd also has the history.
     return OpenStore(store, _versions(store, deps), store, lambda: store.content, store)

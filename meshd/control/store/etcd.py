@@ -72,6 +72,8 @@ class EtcdStore:
     marks: tuple[Path, ...] = ()
     """Files of the state directory. They record that etcd had a configuration, so that a starting control plane does not
     mistake a lost configuration for an empty one, and remove all policies."""
+    had_other_store: Callable[[], bool] = lambda: False
+    """Whether resources of a directory or a cluster were in force before. A new etcd must not remove them either."""
     name: str = attrs.field(default="etcd", init=False)
     shared: ConfigurationHistory = attrs.field(factory=ConfigurationHistory, init=False)
     recorded: ConfigurationHistory = attrs.field(factory=ConfigurationHistory, init=False)
@@ -132,7 +134,7 @@ class EtcdStore:
 
     async def accept_loss(self) -> bool:
         """Write an empty configuration in place of a lost one. All control planes then follow it."""
-        if self._head is None and not self._had_configuration():
+        if not self._explain_missing_head():
             return False
         with closing(self.connect()) as client:
             empty = {self._head_key: pack_head(ConfigurationHistory())}
@@ -185,8 +187,8 @@ class EtcdStore:
             # A head that another task has taken in the meantime can be newer or older.
             if self._head is before:
                 break
-        if head is None and (before is not None or self._had_configuration()):
-            raise SourceLost(self.name, f"the configuration is missing in etcd (key {self._head_key})")
+        if head is None and (problem := self._explain_missing_head()):
+            raise SourceLost(self.name, problem)
         self._adopt(history, head)
         return revision
 
@@ -232,8 +234,13 @@ class EtcdStore:
             self._write_marks()
         self._changes.changed()
 
-    def _had_configuration(self) -> bool:
-        return any(map(self._is_marked, self.marks))
+    def _explain_missing_head(self) -> str:
+        """Why an etcd without a head is not an empty configuration, or "" if it is one."""
+        if self._head is not None or any(map(self._is_marked, self.marks)):
+            return f"the configuration is missing in etcd (key {self._head_key})"
+        if self.had_other_store():
+            return f"the configuration of the previous store is missing in etcd (key {self._head_key})"
+        return ""
 
     def _is_marked(self, mark: Path) -> bool:
         try:

@@ -5,10 +5,17 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+import trio
 
+from meshd.app.control.settings import ControlSettings
 from meshd.app.control.store_url import SCHEME, find_etcd, is_etcd, services_of
+from meshd.app.control.stores import open_store
+from meshd.config.documents.source import LosableSource, Source, SourceLost, SourceSet
+from meshd.control.sources.kubernetes.events import PodEvents
 from meshd.errors import ConfigError
 from meshd.net.address import Address
+from tests.support.fakes.etcd import FakeEtcd
+from tests.support.fakes.process import memory_dependencies
 
 
 def named(url: str) -> str:
@@ -57,3 +64,34 @@ def test_a_file_that_is_not_there_is_named(tmp_path: Path) -> None:
     at = find_etcd(named("etcd://127.0.0.1"), {"ETCDCTL_CERT": missing, "ETCDCTL_KEY": missing})
     with pytest.raises(ConfigError, match=r"none\.pem"):
         services_of(at)
+
+
+POLICY = "{apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: {name: deny-all}, spec: {}}"
+
+
+def source_of(store: Path, state: Path) -> Source:
+    return open_store(None, ControlSettings(store=store), state, memory_dependencies(), PodEvents()).source
+
+
+async def published_names(source: Source) -> list[str]:
+    sets: list[SourceSet] = []
+    with trio.move_on_after(30):
+        await source.run(sets.append)
+    return [Path(entry.file).name for entry in sets[-1].entries]
+
+
+async def test_a_new_etcd_does_not_remove_the_resources_of_the_previous_store(tmp_path, monkeypatch, autojump_clock):
+    store, state, etcd = tmp_path / "mesh", tmp_path / "state", FakeEtcd().install(monkeypatch)
+    store.mkdir()
+    state.mkdir()
+    assert await published_names(source_of(store, state)) == []
+    assert await published_names(source_of(etcd, state)) == [], "there is nothing to lose"
+
+    (store / "policy.yaml").write_text(POLICY)
+    assert await published_names(source_of(store, state)) == ["policy.yaml"]
+    source = source_of(etcd, state)
+    with pytest.raises(SourceLost, match=r"previous store.*meshd accept-loss etcd"):
+        await published_names(source)
+    assert isinstance(source, LosableSource)
+    assert await source.accept_loss()
+    assert await published_names(source_of(etcd, state)) == []
