@@ -273,7 +273,7 @@ async def check_records(machine: Machine, *, is_restored: bool) -> None:
         assert pick(quota["used"], "used") == pick(facts["quota"][0]["used"], "used") != []
     if "team_quota" in facts:
         quotas = (await machine.read_api("/v1/quotas", {"name": "team/all"}))["quotas"]
-        assert pick(quotas, "quota", "amount") == [("team/all", 1000)]
+        assert pick(quotas, "amount") == pick(facts["team_quota"], "amount") == [(1000,)]
     if "recorded_calls" in facts:
         calls = Counter(map(describe_call, (await machine.read_api("/v1/calls?seconds=3600"))["lines"]))
         recorded = Counter(map(describe_call, facts["recorded_calls"].splitlines()))
