@@ -11,6 +11,8 @@ import re
 from collections.abc import Callable, Iterable
 from typing import Final
 
+import attrs
+
 from meshd.envoy.cel import STRING_FUNCTIONS, missing_attribute
 from meshd.envoy.masks import masked_expression
 from meshd.envoy.values import METADATA_NAMESPACE, REPLY_NAMESPACE, Json, extension, header_option, non_empty
@@ -181,6 +183,28 @@ def header_mutations(operations: HeaderOperations) -> list[Json]:
 def request_mutations(operations: HeaderOperations) -> list[Json]:
     """``header_mutations`` with the meaning of ``compile_request_policy``."""
     return [*remove_underscored(operations.remove), *header_mutations(operations)]
+
+
+def header_rule_mutations(operations: HeaderOperations) -> list[Json]:
+    """``request_mutations`` for a HeaderPolicy, whose ``set`` leaves no value of the client.
+
+    Envoy applies mutations one by one, so a header that a value reads is not removed before that value is computed.
+    """
+    read = {each for _, value in operations.set for each in _read_headers(value) if "_" in each}
+    names = [name for name, _ in operations.set]
+    late = [name for name in names if any(re.fullmatch(underscored_pattern([name]), each) for each in read)]
+    mutations = request_mutations(HeaderOperations(remove=operations.remove))
+    mutations += remove_underscored(name for name in names if name not in late)
+    for name, value in operations.set:
+        if is_editable_header(name) and name.lower() not in _read_headers(value):
+            mutations.append({"remove": name})
+        mutations += header_mutations(HeaderOperations(set=((name, value),)))
+    return [*mutations, *remove_underscored(late), *header_mutations(attrs.evolve(operations, remove=(), set=()))]
+
+
+def _read_headers(value: str) -> list[str]:
+    arguments = (match[2] or "" for match in OPERATOR.finditer(value) if match[1] in ("REQ", _WITHOUT_QUERY))
+    return [name for each in arguments for name in each.lower().split("?")]
 
 
 def remove_underscored(names: Iterable[str]) -> list[Json]:

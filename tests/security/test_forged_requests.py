@@ -72,3 +72,14 @@ async def test_a_trusted_header_cannot_have_underscores(nursery, autojump_clock,
     )
     assert await proxy.status("/", {"x_user": "forged", "x_users": "kept"}) == 200
     assert (proxy.received("x_user"), proxy.received("x_users")) == (None, "kept")
+
+
+@pytest.mark.parametrize("extra", [{}, {"rewrite": {"authority": "other.test"}}])
+@pytest.mark.parametrize(
+    ("value", "expected"), [("ann", "ann"), ("", None), ("%REQ(x-missing)%", None), ("of %REQ(x-user)%", "of forged")]
+)
+async def test_a_header_that_a_policy_sets_has_no_value_of_the_client(nursery, autojump_clock, value, expected, extra):
+    rule = {"headers": {"request": {"set": {"X-User": value}}}, **extra}
+    proxy = await start_proxy(nursery, resource("HeaderPolicy", "a", {"rules": [rule]}))
+    assert await proxy.status("/", {"x-user": "forged", "x_user": "forged", "x_users": "kept"}) == 200
+    assert [*map(proxy.received, ("x-user", "x_user", "x_users"))] == [expected, None, "kept"]

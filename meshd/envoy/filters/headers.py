@@ -15,7 +15,7 @@ from meshd.envoy.filters.compressor import compressors
 from meshd.envoy.filters.predicates import has_mark, skipped_if
 from meshd.envoy.filters.rbac import ConnectionOrigin
 from meshd.envoy.filters.rbac_matchers import ANY, PERMISSIONS
-from meshd.envoy.formats import header_mutations, request_mutations
+from meshd.envoy.formats import header_mutations, header_rule_mutations
 from meshd.envoy.tls import HTTP_FILTER_STATE
 from meshd.envoy.values import HEADER_MUTATION, Json, extension, header_matcher, request_mutation_filter, string_matcher
 from meshd.errors import ConfigError
@@ -82,7 +82,7 @@ def _mutations(rules: Sequence[HeaderRule]) -> tuple[list[Json], list[Json]]:
     response: list[Json] = []
     for rule in rules:
         try:
-            request += request_mutations(rule.request)
+            request += header_rule_mutations(rule.request)
             response += header_mutations(rule.response)
         except ConfigError as error:
             raise ConfigError(error.message, origin=rule.resource) from error

@@ -183,8 +183,14 @@ class Batch:
         ]
         request = reduce(merge_header_operations, (rule.request for rule in rules), HeaderOperations())
         response = reduce(merge_header_operations, (rule.response for rule in rules), HeaderOperations())
-        edits = compile_request_policy(request), compile_response(response)
+        edits = _compile_request(request), compile_response(response)
         return put_or_reset(self._cache, matching, edits, MAX_CACHED_EDITS)
+
+
+def _compile_request(operations: HeaderOperations) -> RequestEdit | None:
+    """``set`` includes ``remove``: the application trusts the header, so no value of the client may remain."""
+    removed = (*operations.remove, *(name for name, _ in operations.set))
+    return compile_request_policy(attrs.evolve(operations, remove=removed))
 
 
 def _distinct_predicates(matches: Iterable[tuple[Bits, StringMatch]]) -> Iterator[tuple[Bits, Predicate]]:
@@ -265,9 +271,7 @@ def is_independent_rule(rule: HeaderRule, written: set[str], response_headers: s
     """Tell whether a rule reads none of the headers that earlier rules change, and always replaces the values that it sets."""
     if written and any("%" in value for _, value in (*rule.request.set, *rule.request.add)):
         return False
-    if not response_headers.isdisjoint(_conditional_headers(rule.response)) or not written.isdisjoint(
-        _conditional_headers(rule.request)
-    ):
+    if not response_headers.isdisjoint(_conditional_headers(rule.response)):
         return False
     return written.isdisjoint(header.name for match in rule.matches for header in match.headers)
 
@@ -277,7 +281,7 @@ def _written_headers(operations: HeaderOperations) -> Iterable[str]:
 
 
 def _conditional_headers(operations: HeaderOperations) -> Iterable[str]:
-    """The headers that keep their old value if the new one is empty."""
+    """The response headers that keep their old value if the new one is empty."""
     return (name for name, value in operations.set if "%" in value or not value.strip())
 
 
@@ -411,7 +415,7 @@ class _Rule:
         self.specification = specification
         self.matches = tuple(_Match.of(specification, match) for match in specification.matches or (RouteMatch(),))
         self.edit_response = compile_response(specification.response)
-        self._edit = compile_request_policy(specification.request)
+        self._edit = _compile_request(specification.request)
         self._host = compile_host(specification.host) if specification.host else None
         self._redirect = None if specification.redirect is None else redirector(RouteMatch(), specification.redirect)
         self._normalize = normalize

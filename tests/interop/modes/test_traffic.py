@@ -179,6 +179,11 @@ RESPONSES = [
     Case("security headers", site("match: [{uri: {exact: /}}], " + TO_SHOP, "match: [{uri: {exact: /old}}], redirect: {uri: /}")
          + gateway_rules("{headers: {response: {set: {strict-transport-security: max-age=3600}, remove: [server]}}}"),
          [Request(SITE + path, {"header.strict-transport-security": "max-age=3600"}) for path in ("/", "/old", "/missing")]),
+    Case("forged values of a header that a policy sets", site() + gateway_rules("""{headers: {request: {set: {
+            x-user: ann, x-none: "%REQ(x-missing)%", x-empty: "", x-own: "of %REQ(x-own)%"}}}}"""),
+         [Request(f"{SITE}/", {"shop.header.x-user": "ann", "shop.header.x-own": "of eve"}
+                  | {f"shop.header.{name}": None for name in ("x_user", "x-none", "x_none", "x-empty", "x_own")},
+                  headers=dict.fromkeys(("x-user", "x_user", "x-none", "x_none", "x-empty", "x-own", "x_own"), "eve"))]),
     Case("caller in a header", site() + app_policy("HeaderPolicy", "shop",
          'rules: [{headers: {request: {set: {x-caller: "%DOWNSTREAM_PEER_URI_SAN%"}, remove: [x-caller]}}}]'),
          both("/", {"shop.header.x-caller": Containing("spiffe://")}, headers={"x-caller": "me", "x_caller": "me"}), differences=("only HTTP",)),
