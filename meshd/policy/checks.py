@@ -20,6 +20,13 @@ from meshd.telemetry.metrics.labels import REQUEST_LABELS
 
 LABELS: Final = frozenset(REQUEST_LABELS)
 """The labels of Istio's metrics."""
+MINIMAL_LAYOUTS: Final = {
+    "TEXT": '[%START_TIME%] "%REQ(:METHOD)% - %PROTOCOL%" %RESPONSE_CODE% %RESPONSE_FLAGS% %DURATION% invalid_log_format',
+    "JSON": '{"start_time": "%START_TIME%", "method": "%REQ(:METHOD)%", "protocol": "%PROTOCOL%", '
+    '"response_code": "%RESPONSE_CODE%", "response_flags": "%RESPONSE_FLAGS%", "duration": "%DURATION%", '
+    '"problem": "invalid_log_format"}',
+}
+"""The replacement of an invalid format, by encoding. The default format has personal data that a user's may omit."""
 
 
 @lru_cache(maxsize=256)
@@ -53,9 +60,9 @@ def _is_unknown(match: re.Match[str]) -> bool:
 
 
 def usable_layout(settings: AccessLog) -> str:
-    """A format with ``-`` for its unknown operators; "" if it has another error."""
+    """A format with ``-`` for its unknown operators; one of ``MINIMAL_LAYOUTS`` if it has another error."""
     layout = OPERATOR.sub(lambda match: "-" if _is_unknown(match) else match[0], settings.layout)
-    return "" if log_format_error(attrs.evolve(settings, layout=layout)) else layout
+    return MINIMAL_LAYOUTS[settings.encoding] if log_format_error(attrs.evolve(settings, layout=layout)) else layout
 
 
 def check_redis(url: str) -> None:

@@ -43,7 +43,7 @@ from meshd.config.validation.destination_rule import (
 )
 from meshd.config.validation.virtual_service import check_retries
 from meshd.config.yaml.document import Document, Path
-from meshd.policy.checks import log_format_error, unknown_operators, usable_layout
+from meshd.policy.checks import MINIMAL_LAYOUTS, log_format_error, unknown_operators, usable_layout
 from meshd.protocol.snapshot.root import AccessLog
 
 MAX_CONNECT_TIMEOUT = 3600.0
@@ -290,8 +290,8 @@ def _check_log_format(log: AccessLog, path: Path, field: str = "logFormat") -> I
     problem = log_format_error(log)
     if not problem:
         return
-    effect = "log lines use Istio's default format instead"
-    if usable_layout(log):
+    effect = "log lines have only the time, method, protocol, status, flags and duration"
+    if usable_layout(log) != MINIMAL_LAYOUTS[log.encoding]:
         effect = f"log lines have - for {', '.join(f'%{name}%' for name in unknown_operators(log.layout))}"
     yield not_supported((*path, field), f"{problem}; {effect}")
 

@@ -52,7 +52,7 @@ def test_a_log_format_that_cannot_be_used_is_told() -> None:
     [line] = [
         line for line in problem_lines(f"{HEAD}  mesh: 'accessLogFormat: \"100%\"'\n") if "accessLogFormat" in line
     ]
-    assert line.endswith("; log lines use Istio's default format instead")
+    assert line.endswith("; log lines have only the time, method, protocol, status, flags and duration")
 
 
 def test_formats_of_providers_are_looked_at() -> None:

@@ -119,7 +119,7 @@ BUILT_IN_PROVIDER: Final = "envoy"
 def access_log(config: MeshConfig) -> AccessLog:
     """The access log with ``accessLogEncoding`` and ``accessLogFormat``.
 
-    If they are not valid, it has Istio's default format, and validation warns about them.
+    If they are not valid, it has a minimal format, and validation warns about them.
     """
     log = AccessLog(encoding=config.accessLogEncoding.value, layout=config.accessLogFormat)
     return attrs.evolve(log, layout=usable_layout(log)) if log.layout else log
@@ -172,7 +172,7 @@ def is_log_provider(provider: ExtensionProvider) -> bool:
 
 
 def file_log_target(name: str, provider: EnvoyFileAccessLogProvider) -> LogTarget:
-    """The file and format of a provider; Istio's default format if its own is not valid (validation warns about it)."""
+    """The file and format of a provider; a minimal format if its own is not valid (validation warns about it)."""
     path, form, omit = _log_path(provider.path or DEFAULT_LOG_PATH), provider.logFormat, provider.omitEmptyValues
     if form is None and name == BUILT_IN_PROVIDER and not omit:
         return LogTarget(path)

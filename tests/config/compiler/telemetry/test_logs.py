@@ -8,16 +8,28 @@ import attrs
 import pytest
 
 from meshd.config.compiler.policies.selection import telemetries_for
-from meshd.config.compiler.telemetry.logs import access_log, compile_access_logs, file_log_target
+from meshd.config.compiler.telemetry.logs import (
+    access_log,
+    compile_access_logs,
+    file_log_target,
+    log_target_of_provider,
+)
 from meshd.config.kinds.fields import Map
 from meshd.config.kinds.mesh.config import AccessLogEncoding, DefaultProviders, MeshConfig
-from meshd.config.kinds.mesh.providers import EnvoyFileAccessLogProvider, ExtensionProvider, LogFormat
+from meshd.config.kinds.mesh.providers import (
+    EnvoyFileAccessLogProvider,
+    EnvoyOpenTelemetryLogProvider,
+    ExtensionProvider,
+    LogFormat,
+)
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.protocol.snapshot.root import AccessLog, BothAccessLogs, LogCollector, LogForm, LogTarget, Snapshot
+from meshd.telemetry.logs.formatter import compile_format
 from tests.support.builders.compiled import GATEWAY, compiled
 from tests.support.builders.configurations import LOG_PROVIDERS, LOGGING_SIDECAR
 from tests.support.builders.documents import documents
+from tests.support.builders.exchanges import refused
 
 TEXT, JSON = AccessLogEncoding.TEXT, AccessLogEncoding.JSON
 
@@ -31,12 +43,29 @@ TEXT, JSON = AccessLogEncoding.TEXT, AccessLogEncoding.JSON
         (JSON, '{"a": "%RESPONSE_CODE%"}', AccessLog(encoding="JSON", layout='{"a": "%RESPONSE_CODE%"}')),
         # Of no use: a proxy must not refuse its whole configuration for it.
         (TEXT, "%PROTOCOL% %NOPE(a):3%", AccessLog(layout="%PROTOCOL% -")),
-        (TEXT, "100%", AccessLog()),
-        (JSON, "%REQ(:PATH)%", AccessLog(encoding="JSON")),
     ],
 )
 def test_formats(encoding: AccessLogEncoding, form: str, expected: AccessLog) -> None:
     assert access_log(MeshConfig(accessLogEncoding=encoding, accessLogFormat=form)) == expected
+
+
+def test_an_invalid_format_logs_nothing_about_the_client() -> None:
+    providers = (
+        ExtensionProvider(envoyFileAccessLog=EnvoyFileAccessLogProvider(logFormat=LogFormat(text="100%"))),
+        ExtensionProvider(envoyFileAccessLog=EnvoyFileAccessLogProvider(logFormat=LogFormat(labels=Map({"a": "1%"})))),
+        ExtensionProvider(envoyOtelAls=EnvoyOpenTelemetryLogProvider(logFormat=LogFormat(text="100%"))),
+    )
+    logs = [access_log(MeshConfig(accessLogEncoding=each, accessLogFormat="100%")) for each in (TEXT, JSON)]
+    logs += [
+        AccessLog(encoding=each.encoding or "TEXT", layout=each.layout)
+        for each in map(log_target_of_provider, providers)
+    ]
+    request = refused()
+    for log in logs:
+        line = compile_format(log)(request, 0.0, 0.0).decode()
+        assert not any(each in line for each in ("reviews", "x=1", "10.0.0.", "curl"))
+        assert "503" in line
+        assert "invalid_log_format" in line
 
 
 ENVOY, CUSTOM = "providers: [{name: envoy}]", "providers: [{name: envoy-json}]"
