@@ -101,6 +101,9 @@ async def compare(mesh: Mesh, dice: RandomRules, caller: Any, rounds: int) -> se
         # Connections of chains that have left may serve one request more, for as long as a drain takes.
         await mesh.sleep(60)
         configuration = MeshConfiguration.of(mesh.control.program.pipeline.documents, complete=True)
+        # Whether a sidecar accepts plaintext depends on its flags, which no document has.
+        scopes = tuple(node.scope for node in mesh.control.components.nodes)
+        configuration = attrs.evolve(configuration, proxies=scopes)
         for _ in range(4):
             question = dice.request()
             found = explain(configuration, question)
