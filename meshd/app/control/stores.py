@@ -23,12 +23,14 @@ from meshd.app.control.store_url import (
 from meshd.app.mesh_config import with_settings_of
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.config.documents.directory import DirectoryStore
+from meshd.config.documents.removals import is_policy
 from meshd.config.documents.source import Pending, Source
 from meshd.config.model.findings import Finding
+from meshd.config.yaml.document import CLUSTER_PREFIX
 from meshd.config.yaml.loader import Loader
 from meshd.config.yaml.namespaces import PREFIX, namespace_below
 from meshd.control.sources.files import FileSource, make_watcher
-from meshd.control.sources.kubernetes.conversion import mark_unknown_content
+from meshd.control.sources.kubernetes.conversion import address_of, mark_unknown_content
 from meshd.control.sources.kubernetes.events import PodEvents
 from meshd.control.sources.last_valid import LastValidResourceStore
 from meshd.control.sources.reader import FileReader
@@ -173,8 +175,11 @@ def _open_etcd(settings: ControlSettings, state: Path, deps: ProcessDependencies
 
 def _open_cluster(settings: ControlSettings, state: Path, deps: ProcessDependencies, events: PodEvents) -> OpenStore:
     history = History(state / "history", "kubernetes", migrate=mark_unknown_content)
-    memory = RecordingMemory(LastValidResourceStore(state / "last-good"), str, history.keep_texts)
-    cluster = create_store_source(settings, history, memory, deps, events)
+    last_valid = LastValidResourceStore(state / "last-good")
+    memory = RecordingMemory(last_valid, str, history.keep_texts)
+    from_files = (key for key, file in last_valid.recall()[0] if not file.startswith(CLUSTER_PREFIX))
+    policies = tuple(map(address_of, filter(is_policy, from_files)))
+    cluster = create_store_source(settings, history, memory, deps, events, previous_policies=policies)
     history.authors = cluster.source.objects.authors
     return OpenStore(
         cluster.source, _versions(history, deps), cluster.source, lambda: cluster.content, validating=cluster

@@ -50,7 +50,13 @@ def is_kubernetes(store: Path) -> bool:
 
 
 def create_store_source(
-    settings: ControlSettings, history: History, memory: RecordingMemory, deps: ProcessDependencies, events: PodEvents
+    settings: ControlSettings,
+    history: History,
+    memory: RecordingMemory,
+    deps: ProcessDependencies,
+    events: PodEvents,
+    *,
+    previous_policies: tuple[str, ...],
 ) -> ClusterStore:
     """The source for the settings' store. ``history`` and ``memory`` remember the content of its resources.
 
@@ -69,6 +75,7 @@ def create_store_source(
         context,
         lambda store: with_settings_of(store, settings.mesh),
         identity_file=source_file(settings.state_directory / CLUSTER_IDS, "store"),
+        previous_policies=previous_policies,
         last_good=memory,
         work=deps.work,
         events=events,

@@ -6,7 +6,7 @@ namespace. A cluster that is restored from a backup of its etcd keeps the UID, a
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -64,6 +64,15 @@ def _is_expected(family: Family) -> bool:
     return family in ((CORE, "Service"), CONFIG_MAPS) or (is_of_mesh(group) and kind != "WorkloadEntry")
 
 
+async def _find_missing(server: ApiServer, resources: Iterable[Resource], addresses: Collection[str]) -> list[str]:
+    present: set[str] = set()
+    for resource in resources:
+        # An address has the group after a kind that several groups have, such as Gateway.
+        if any(f"/{resource.kind}/" in each or f"/{resource.kind}." in each for each in addresses):
+            present.update([address(resource, each["metadata"]) async for each in list_objects(server, resource)])
+    return sorted(set(addresses) - present)
+
+
 @attrs.define(eq=False)
 class ClusterIdentity:
     """The cluster that the objects of one source come from."""
@@ -71,16 +80,18 @@ class ClusterIdentity:
     objects: Objects
     file: Path | None
     """None: a restart forgets the cluster."""
+    previous_policies: Collection[str] = ()
+    """The addresses of the policies that were in force from another store. The first cluster must have them too."""
     _known: _KnownCluster = attrs.field(default=_KnownCluster("", ()), init=False)
     _saved: _KnownCluster | None = attrs.field(default=None, init=False)
     _is_lost: bool = attrs.field(default=False, init=False)
     _changed: trio.Event = attrs.field(factory=trio.Event, init=False)
 
-    async def admit(self, server: ApiServer, resources: Iterable[Resource]) -> None:
+    async def admit(self, server: ApiServer, resources: Collection[Resource]) -> None:
         """Check a server with these types before its objects are read.
 
         Raises:
-            SourceLost: it is another cluster, and does not have all known objects yet.
+            SourceLost: it is another cluster or replaces another store, and does not have all known objects yet.
             ServiceError, UnreadableState: this cannot be decided.
         """
         if self._saved is None and self.file is not None:
@@ -88,18 +99,13 @@ class ClusterIdentity:
         uid = await _fetch_uid(server)
         if self._known.uid not in ("", uid):
             self._is_lost = True
-            present: set[str] = set()
-            for resource in resources:
-                if self._has_known_objects(resource):
-                    present.update(
-                        [address(resource, each["metadata"]) async for each in list_objects(server, resource)]
-                    )
-            if missing := sorted(set(self._known.addresses) - present):
+            if missing := await _find_missing(server, resources, self._known.addresses):
                 raise SourceLost(self.objects.name, f"the cluster was created again, and lacks {first_names(missing)}")
-        self._known, self._is_lost = attrs.evolve(self._known, uid=uid), False
-
-    def _has_known_objects(self, resource: Resource) -> bool:
-        return any(f"/{resource.kind}/" in each for each in self._known.addresses)
+        if missing := await _find_missing(server, resources, self.previous_policies):
+            self._is_lost = True
+            problem = f"the cluster lacks policies of the previous store ({first_names(missing)})"
+            raise SourceLost(self.objects.name, problem)
+        self._known, self._is_lost, self.previous_policies = attrs.evolve(self._known, uid=uid), False, ()
 
     async def confirm(self, server: ApiServer, *, before_removal: bool = True) -> None:
         """Check that the server still belongs to the admitted cluster.
@@ -119,7 +125,7 @@ class ClusterIdentity:
     def accept_loss(self) -> bool:
         """Admit the new cluster as it is. Return False if there is none."""
         if self._is_lost:
-            self._known = _KnownCluster("", ())
+            self._known, self.previous_policies = _KnownCluster("", ()), ()
         return self._is_lost
 
     def note_published(self) -> None:
