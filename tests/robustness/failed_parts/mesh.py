@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import ssl
 from contextlib import asynccontextmanager, suppress
@@ -345,3 +346,17 @@ async def start_dependencies(mesh) -> list[Part]:
 
     mesh.nursery.start_soon(call_regularly)
     return [Part(server, server.ip, "dependencies", name) for name, server in servers.items()]
+
+
+def write_kubeconfig(mesh, name: str) -> Path:
+    config = {
+        "current-context": name,
+        "clusters": [
+            {"name": name, "cluster": {"server": f"https://{name}:6443", "certificate-authority": str(mesh.roots)}}
+        ],
+        "users": [{"name": name, "user": {"token": "secret"}}],
+        "contexts": [{"name": name, "context": {"cluster": name, "user": name}}],
+    }
+    path = mesh.directory / f"{name}.json"
+    path.write_text(json.dumps(config))
+    return path

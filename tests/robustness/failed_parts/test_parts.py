@@ -5,7 +5,6 @@
 
 from __future__ import annotations
 
-import json
 import shutil
 from pathlib import Path
 
@@ -23,6 +22,7 @@ from tests.robustness.failed_parts.mesh import (
     part_of,
     start_dependencies,
     start_etcd,
+    write_kubeconfig,
 )
 from tests.support.fakes.authorities import FakeVault
 from tests.support.fakes.kubernetes import ApiServer
@@ -117,20 +117,6 @@ async def test_control_planes_that_share_nothing_and_their_proxies(fault, tmp_pa
             await mesh.expect_named(first, *proxies)
             await mesh.expect_named(second, *proxies, after=0)
         await mesh.expect_recovery()
-
-
-def write_kubeconfig(mesh, name: str) -> Path:
-    config = {
-        "current-context": name,
-        "clusters": [
-            {"name": name, "cluster": {"server": f"https://{name}:6443", "certificate-authority": str(mesh.roots)}}
-        ],
-        "users": [{"name": name, "user": {"token": "secret"}}],
-        "contexts": [{"name": name, "context": {"cluster": name, "user": name}}],
-    }
-    path = mesh.directory / f"{name}.json"
-    path.write_text(json.dumps(config))
-    return path
 
 
 @each_fault

@@ -7,8 +7,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from tests.robustness.failed_parts.mesh import Control, open_failing_mesh
-from tests.robustness.failed_parts.test_parts import write_kubeconfig
+from tests.robustness.failed_parts.mesh import Control, open_failing_mesh, write_kubeconfig
 from tests.support.builders.resources import resource
 from tests.support.fakes.kubernetes import PATHS, SPECS, ApiServer, make_source
 
