@@ -70,7 +70,7 @@ class EtcdStore:
     """Adds resources from outside the store, such as a MeshConfig in a file."""
     _loader: Loader = attrs.field(factory=Loader)
     marks: tuple[Path, ...] = ()
-    """Files of the state directory. They record that etcd had a configuration, so that a starting control plane does not
+    """Files of the state directory. They record that the mesh had a configuration, so that a starting control plane does not
     mistake a lost configuration for an empty one, and remove all policies."""
     had_other_store: Callable[[], bool] = lambda: False
     """Whether resources of a directory or a cluster were in force before. A new etcd must not remove them either."""
@@ -134,7 +134,7 @@ class EtcdStore:
 
     async def accept_loss(self) -> bool:
         """Write an empty configuration in place of a lost one. All control planes then follow it."""
-        if not self._explain_missing_head():
+        if not self._had_configuration():
             return False
         with closing(self.connect()) as client:
             empty = {self._head_key: pack_head(ConfigurationHistory())}
@@ -187,8 +187,10 @@ class EtcdStore:
             # A head that another task has taken in the meantime can be newer or older.
             if self._head is before:
                 break
-        if head is None and (problem := self._explain_missing_head()):
-            raise SourceLost(self.name, problem)
+        if head is None and self._had_configuration():
+            # A new replica has no other record of the previous store.
+            self._write_marks()
+            raise SourceLost(self.name, f"the configuration is missing in etcd (key {self._head_key})")
         self._adopt(history, head)
         return revision
 
@@ -234,17 +236,13 @@ class EtcdStore:
             self._write_marks()
         self._changes.changed()
 
-    def _explain_missing_head(self) -> str:
-        """Why an etcd without a head is not an empty configuration, or "" if it is one."""
-        if self._head is not None or any(map(self._is_marked, self.marks)):
-            return f"the configuration is missing in etcd (key {self._head_key})"
-        if self.had_other_store():
-            return f"the configuration of the previous store is missing in etcd (key {self._head_key})"
-        return ""
+    def _had_configuration(self) -> bool:
+        """Whether the mesh had one in any store, also under another prefix."""
+        return self._head is not None or any(map(self._is_marked, self.marks)) or self.had_other_store()
 
     def _is_marked(self, mark: Path) -> bool:
         try:
-            return files.read(mark) in (self.prefix.encode(), b"")
+            return files.read(mark) is not None
         except OSError:
             # An unreadable mark is not a missing one.
             return True
@@ -253,7 +251,7 @@ class EtcdStore:
         for mark in self.marks:
             # A full disk must not prevent a change.
             with suppress(OSError, ConfigError):
-                if not self._is_marked(mark):
+                if files.read(mark) != self.prefix.encode():
                     files.write(files.ensure_directory(mark.parent) / mark.name, self.prefix.encode())
 
     # Methods of ``WritableStore``.

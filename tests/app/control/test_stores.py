@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from meshd.app.control.settings import ControlSettings
-from meshd.app.control.store_url import SCHEME, find_etcd, is_etcd, services_of
+from meshd.app.control.store_url import ETCD_MARK, SCHEME, SHARED_ETCD_MARK, find_etcd, is_etcd, services_of
 from meshd.app.control.stores import open_store
 from meshd.config.documents.source import LosableSource, Source, SourceLost, SourceSet
 from meshd.control.sources.kubernetes.events import PodEvents
@@ -69,8 +69,8 @@ def test_a_file_that_is_not_there_is_named(tmp_path: Path) -> None:
 POLICY = "{apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: {name: deny-all}, spec: {}}"
 
 
-def source_of(store: Path, state: Path) -> Source:
-    return open_store(None, ControlSettings(store=store), state, memory_dependencies(), PodEvents()).source
+def source_of(store: Path, state: Path, **settings) -> Source:
+    return open_store(None, ControlSettings(store=store, **settings), state, memory_dependencies(), PodEvents()).source
 
 
 async def published_names(source: Source) -> list[str]:
@@ -90,8 +90,31 @@ async def test_a_new_etcd_does_not_remove_the_resources_of_the_previous_store(tm
     (store / "policy.yaml").write_text(POLICY)
     assert await published_names(source_of(store, state)) == ["policy.yaml"]
     source = source_of(etcd, state)
-    with pytest.raises(SourceLost, match=r"previous store.*meshd accept-loss etcd"):
+    with pytest.raises(SourceLost, match=r"missing in etcd.*meshd accept-loss etcd"):
         await published_names(source)
     assert isinstance(source, LosableSource)
     assert await source.accept_loss()
     assert await published_names(source_of(etcd, state)) == []
+
+
+async def test_another_prefix_does_not_remove_the_resources_of_an_etcd(tmp_path, monkeypatch, autojump_clock):
+    etcd = FakeEtcd().install(monkeypatch)
+    (tmp_path / ETCD_MARK).write_text("shop/")
+    with pytest.raises(SourceLost, match="missing in etcd"):
+        await published_names(source_of(etcd, tmp_path))
+
+
+async def test_a_new_replica_learns_of_the_previous_store(tmp_path, monkeypatch, autojump_clock):
+    store, first, second = (tmp_path / name for name in ("mesh", "first", "second"))
+    etcd, key = FakeEtcd().install(monkeypatch), tmp_path / "state.key"
+    for directory in (store, first, second):
+        directory.mkdir()
+    (store / "policy.yaml").write_text(POLICY)
+    await published_names(source_of(store, first))
+    with pytest.raises(SourceLost):
+        await published_names(source_of(etcd, first, state_key=key))
+
+    (second / SHARED_ETCD_MARK).parent.mkdir()
+    (second / SHARED_ETCD_MARK).write_bytes((first / SHARED_ETCD_MARK).read_bytes())
+    with pytest.raises(SourceLost):
+        await published_names(source_of(etcd, second, state_key=key))
