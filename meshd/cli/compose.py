@@ -36,7 +36,7 @@ def compose(file: FileArgument = Path("-")) -> None:
     The override has the labels, the closed networks, and the exceptions for UDP and published ports, each with its
     reason. Standard error lists the services that stay outside the mesh. Exit code 65: the input is invalid.
 
-    Example: docker compose --profile '*' config | meshd compose > compose.meshd.yaml
+    Example: docker compose --profile '*' config | meshd compose > new.yaml && mv new.yaml compose.meshd.yaml
     """
     try:
         text = _generate(file)
