@@ -83,7 +83,7 @@ WITHOUT_CONTENT = ("MetadataMatch", "MixerReports")
 """The only field with such a value is refused or reported, whatever its content is."""
 IGNORED = {
     "The process beside Envoy uses it.": """
-        Snapshot.probe Snapshot.concurrency Snapshot.process Snapshot.secrets Snapshot.on_demand
+        Snapshot.probe Snapshot.concurrency Snapshot.process Snapshot.secrets Snapshot.on_demand Snapshot.tunnels
         Cluster.service_name Cluster.service_namespace Cluster.tcp_refusal Cluster.addresses Endpoint.peer Measures.changes
         Snapshot.trust_domain RateLimit.redis AccessList.refresh AccessList.fail_open Scoped.resources
     """,
@@ -199,6 +199,10 @@ SAMPLES = [
             FilterChain("a", tcp=TcpProxy.to(INBOUND)),
             http_chain(match=FilterChainMatch(application_protocols=("http/1.1",))),
         ),
+    ),
+    sample(
+        direction=Direction.INBOUND,
+        chains=(http_chain(match=FilterChainMatch(application_protocols=("istio-h2",)), tls=DownstreamTls()),),
     ),
     patched("HTTP_FILTER", "ADD"),
     patched("HTTP_FILTER", "INSERT_BEFORE", listener=ListenerCondition(port=1)),
