@@ -18,7 +18,7 @@ from meshd.protocol.snapshot.root import Snapshot
 from tests.interop.modes.servers import GATEWAY, WORKLOADS, Certificates, Servers
 from tests.support.builders.resources import resource
 from tests.support.system.http import fetch, get
-from tests.support.system.programs import Program, output_of, replace_file, until
+from tests.support.system.programs import Program, Waiting, output_of, replace_file, until
 
 PROXIES = {
     "gateway": f"gateway --port 80={GATEWAY}:80 --port 443={GATEWAY}:443",
@@ -84,7 +84,7 @@ class Mesh:
         self._run_proxies(commands)
         for name in self.proxies:
             self._wait(lambda name=name: self._snapshot(name).concurrency == generation)
-        self._wait(self._is_synced)
+        self._wait_synced()
         for name in self._with_envoy():
             self._wait(lambda name=name: self._is_warm(name))
 
@@ -116,8 +116,14 @@ class Mesh:
     def _nodes(self) -> list[Any]:
         return json.loads(get(f"{CONSOLE}/debug/nodes"))["nodes"]
 
-    def _is_synced(self) -> bool:
-        states = [node["status"] for node in self._nodes()]
+    def _wait_synced(self) -> None:
+        waiting = Waiting()
+        while not self._is_synced(nodes := self._nodes()):
+            states = "; ".join(f"{node['name']} is {node['status']} ({node.get('reason')})" for node in nodes)
+            waiting.pause(f"not all of {', '.join(self.proxies)} confirm the configuration: {states}: see {self.home}")
+
+    def _is_synced(self, nodes: list[Any]) -> bool:
+        states = [node["status"] for node in nodes]
         return len(states) == len(self.proxies) and set(states) <= {"SYNCED", "REFUSED"}
 
     def _is_warm(self, proxy: str) -> bool:
