@@ -394,7 +394,8 @@ class EnvoyManager:
             for key, empty in placement.free_slots.items():
                 if not xds.is_requested(key):
                     filters[key] = empty
-                elif xds.was_refused(key):
+                elif xds.was_refused(key) or not xds.has(key):
+                    # The drain of a returning chain can end at any moment. Its new listener then requests the slot again.
                     filters[key] = xds.last_usable(key) or empty
             filters |= placement.filters
         xds.show(filters)

@@ -14,6 +14,7 @@ from __future__ import annotations
 import json
 import logging
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from typing import Any, Final
 
 import attrs
@@ -22,7 +23,7 @@ import trio
 from meshd.children import restart_delay
 from meshd.envoy.context import POLL_TIMEOUT
 from meshd.envoy.resources import CLUSTERS, FILTERS, LISTENERS, SECRETS, Key, Resource
-from meshd.errors import MeshdError, ProtocolError
+from meshd.errors import ConnectionLost, MeshdError, ProtocolError
 from meshd.net.grpc.calls import GrpcServer, ServerCall
 from meshd.net.http.abc import ServerStream, read_all
 from meshd.net.http.headers import Headers, ResponseHead
@@ -263,6 +264,10 @@ class XdsServer:
             if not self.is_requested(key):
                 del self._states[key]
 
+    def has(self, key: Key) -> bool:
+        """Whether Envoy gets any version."""
+        return key in self._shown
+
     def is_shown(self, key: Key, resource: Resource) -> bool:
         """Whether Envoy gets this version."""
         return key in self._shown and self._shown[key].version == resource.version
@@ -322,12 +327,22 @@ class XdsServer:
         request = await _read_request(stream)
         kind = path.removeprefix(PATH)
         key = (kind, next(iter(request.get("resource_names", ())), ""))
-        resource: Resource | None = None
-        with trio.move_on_after(HOLD_TIMEOUT) as cancel_scope:
+        with trio.CancelScope() as cancel_scope, suppress(ConnectionLost):
             stream.on_abort = lambda _error: cancel_scope.cancel()
-            resource = await self.next_version(key, request.get("version_info", ""))
-        if stream.aborted:
+            # Envoy never half-closes, so the server need not take the time to find out whether it still reads.
+            stream.connection.on_hangup = cancel_scope.cancel
+            await self._answer(stream, key, request.get("version_info", ""))
             return
+        # Envoy cancels a request when a drain removes the last user of the resource. No change may wait for another one.
+        self._state(key).expects_request = False
+        stream.abort(ConnectionLost("Envoy has cancelled its request"))
+
+    async def _answer(self, stream: ServerStream, key: Key, version: str) -> None:
+        resource: Resource | None = None
+        with trio.move_on_after(HOLD_TIMEOUT):
+            resource = await self.next_version(key, version)
+        if stream.aborted:
+            raise ConnectionLost("the connection to Envoy was aborted")
         if resource is None:
             self._state(key).expects_request = True
             await stream.respond(ResponseHead(304, Headers(), length=0), end=True)

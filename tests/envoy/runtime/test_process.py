@@ -147,6 +147,20 @@ async def test_filters_come_before_their_table_and_the_old_ones_go_last(autojump
     assert envoy.has == [(FILTERS, ["fb;"]), ("routes", ["t"]), (FILTERS, ["fa;"])]
 
 
+async def test_both_slots_return_with_a_chain_whose_drain_ends_meanwhile(autojump_clock, nursery):
+    """Its new listener requests both again, and would wait for a missing one."""
+    envoy, change = await start_following(nursery, ("routes", "t"), (FILTERS, "fa;"), (FILTERS, "fb;"))
+    assert await change(with_chain(0, "public", "none"))
+    assert await change(wanted(1, ["a"], "l2", "other"))
+    await trio.sleep(1)
+    envoy.stalled = WARMING_LISTENERS
+    nursery.start_soon(change, with_chain(2, "public", "none"))
+    await trio.sleep(1)
+    with trio.fail_after(1):
+        for slot in ("fa;", "fb;"):
+            await envoy.xds.next_version((FILTERS, slot), "")
+
+
 async def test_a_table_waits_while_envoy_rejects_its_filters(autojump_clock, nursery):
     envoy, change = await start_following(nursery, ("routes", "t"), (FILTERS, "fa;"), (FILTERS, "fb;"))
     assert await change(with_chain(0, "public", "none"))

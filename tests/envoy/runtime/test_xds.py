@@ -107,6 +107,22 @@ async def test_resources_are_asked_for_by_name(asker: Asker, autojump_clock: Moc
     assert await asker.ask(kind="routes", name="b") == (304, "")
 
 
+@pytest.mark.parametrize("changes", [False, True], ids=["unchanged", "changed before the server notices"])
+async def test_a_cancelled_request_ends_the_subscription(asker: Asker, autojump_clock: MockClock, changes) -> None:
+    """Envoy cancels at the end of a drain. If the filter chain returns, a change must not wait for its old subscriber."""
+    key, routes = ("routes", "a"), saying("a")
+    asker.xds.show({key: routes})
+    await asker.ask(kind="routes", name="a")
+    assert await asker.ask(routes.version, "routes", "a") == (304, "")
+    assert asker.xds.is_requested(key), "Envoy asks again after a response"
+    with trio.move_on_after(1):
+        await asker.ask(routes.version, "routes", "a")
+    if changes:
+        asker.xds.show({key: saying("b")})
+    await trio.sleep(0.001)
+    assert not asker.xds.is_requested(key)
+
+
 class Envoy:
     """Its end of the call."""
 
