@@ -146,7 +146,7 @@ def test_a_gateway_survives_resets_reloads_and_hands_over(mac):
     for _ in range(20):
         with socket.create_connection(("127.0.0.1", port)) as client:
             client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
-    assert "received SIGHUP" in mac.run("reload", str(old.process.pid))
+    assert "received SIGHUP" in mac.run("reload", str(old.process.pid), code=4)
     old.wait_for("reading the configuration again")
 
     mac.gateway(f"127.0.0.1:{port}", "--takeover").wait_for("took over")

@@ -144,7 +144,8 @@ def test_the_pages_have_all_recipes():
 @pytest.mark.long
 def test_the_table_passes_literal_paths_with_each_server(tmp_path, servers):
     recipe = RECIPES["office"]
-    literal = attrs.evolve(recipe, config=lambda: recipe.config().replace("'true'", "'false'"))
+    annotated = "metadata:\n  annotations: {meshd.dev/all-spellings: 'false'}\n"
+    literal = attrs.evolve(recipe, config=lambda: recipe.config().replace("metadata:\n", annotated))
     assert {server for server, _ in bypasses(tmp_path, servers, literal, "meshd")} == set(SERVERS)
 
 
