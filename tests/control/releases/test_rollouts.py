@@ -85,7 +85,8 @@ async def test_a_bad_version_is_rolled_back(mesh, kind):
     assert (shop.row.phase, shop.row.stable, shop.row.cause) == ("failed", "v1", cause)
     assert reason in shop.row.message
     # Requests that their clients give up count only once the route has had no response for 10 seconds.
-    assert kind == "slow" or results.total() - results["v1"] <= (40 if kind == "hanging" else 20)
+    # Redirects are no failures, so their verdict needs more requests, and can come with a later report.
+    assert kind == "slow" or results.total() - results["v1"] <= (40 if kind in ("hanging", "redirects") else 20)
     assert await shop.served() == {"v1": 20}
 
 
