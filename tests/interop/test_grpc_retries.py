@@ -149,6 +149,9 @@ def test_only_undelivered_calls_are_repeated_by_default(tmp_path, envoys, protoc
         assert_each_runs_once("the application refuses the stream")
         assert refused
         second_app.close()
+        # A call can meet the closed connection before the sidecar has read its end. It then counts as delivered.
+        for number in range(8):
+            call("/both/OK", f"the application has just closed {number}")
         assert_each_runs_once("the application is down")
         with ThreadPoolExecutor(1) as pool:
             stopping, rounds = pool.submit(second.stop), 0
