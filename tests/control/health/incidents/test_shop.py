@@ -54,7 +54,7 @@ def looks(*names):
         yield look["name"], [line for line in look["check"] if line["part"] == "incidents"], look["console"]
 
 
-# The incidents take 45 minutes in one shop, and most of that time is waiting.
+# Each half takes over 20 minutes, and can be repeated alone.
 @pytest.mark.parametrize("names", [list(PLACES)[:10], list(PLACES)[10:]], ids=["first_half", "second_half"])
 def test_the_first_line_names_the_place(names):
     for name, lines, console in looks(*names):
