@@ -6,15 +6,21 @@ import json
 import re
 from contextlib import suppress
 
+import attrs
 import pytest
 import trio
+from hyperframe.frame import SettingsFrame
 
+from meshd.config.compiler.snapshot import compile_snapshot
+from meshd.config.model.mesh import Mesh
 from meshd.errors import ConnectionLost
 from meshd.net.sniffing import PREFACE
 from meshd.proxy.downstream.forgery import MAX_BINARY_LINE_SIZE, ForgeryCheck
 from tests.support.builders.disguises import DISGUISES, HEADERS, OTHER_PROTOCOLS, disguised
+from tests.support.builders.documents import documents
 from tests.support.builders.resources import app_policy
-from tests.support.mesh.undeclared import SERVER, SERVICE, Sidecars, service
+from tests.support.fakes.raw_http import H2Request, frames, h2_fields
+from tests.support.mesh.undeclared import RECEIVER, SERVER, SERVICE, Sidecars, service
 
 DESTINATIONS = pytest.mark.parametrize("destination", [SERVICE, SERVER], ids=["two sidecars", "one sidecar"])
 
@@ -54,6 +60,34 @@ async def test_http2_does_not_pass_as_tcp(nursery, autojump_clock, destination):
     sidecars = await Sidecars().start(nursery, service())
     offer = b"GET / HTTP/1.0\r\nConnection: Upgrade\r\nUpgrade: h2c\r\n\r\n"
     assert await received(sidecars, destination, [offer, PREFACE + b"forged"], 1) == offer
+
+
+async def at_port_without_service(nursery):
+    """As between containers, the caller's sidecar sends TCP, and the chains of the server's are for all ports."""
+    sidecars = await Sidecars().start(nursery, service("TCP"))
+    snapshot = compile_snapshot(Mesh.of(documents(service())), RECEIVER)
+    [inbound] = (each for each in snapshot.listeners if each.name == "virtualInbound")
+    own = (chain for chain in inbound.chains if chain.match.destination_port == SERVER.port)
+    chains = tuple(attrs.evolve(chain, match=attrs.evolve(chain.match, destination_port=0)) for chain in own)
+    sidecars.proxies[1].apply(attrs.evolve(snapshot, listeners=(attrs.evolve(inbound, chains=chains),)))
+    return sidecars
+
+
+async def test_http2_works_at_a_port_without_a_service(nursery, autojump_clock):
+    sidecars = await at_port_without_service(nursery)
+    request = H2Request("", h2_fields((b"x-meshd-caller", b"forged"), method=b"GET"))
+    start = PREFACE + SettingsFrame().serialize() + frames(request)
+    data = await received(sidecars, SERVICE, [start])
+    assert data.startswith(PREFACE)
+    assert data != start
+    assert await received(sidecars, SERVICE, [start], pause=1) == b"", "later, the connection is TCP"
+
+
+async def test_all_else_stays_tcp_at_a_port_without_a_service(nursery, autojump_clock):
+    sidecars = await at_port_without_service(nursery)
+    for pieces in (*OTHER_PROTOCOLS.values(), [b"GET / HTTP/1.1\r\nHost: web\r\n\r\n"]):
+        for pause in (0, 1):
+            assert await received(sidecars, SERVICE, pieces, pause) == b"".join(pieces)
 
 
 @DESTINATIONS

@@ -28,6 +28,7 @@ from meshd.net.abc import Connection, RedirectedConnection
 from meshd.net.address import Address
 from meshd.net.proxy_protocol import read_header
 from meshd.net.sniffing import (
+    HTTP2,
     HTTP11,
     OPAQUE,
     UNFINISHED,
@@ -67,9 +68,9 @@ from meshd.proxy.downstream.inspector import (
     closed_without_data,
     inspect_until,
     peek_nowait,
-    sends_request,
     sends_within,
     sniff,
+    sniff_request,
     sniff_timeout,
 )
 from meshd.proxy.downstream.reasons import handshake_reason, no_chain_reason
@@ -250,10 +251,10 @@ async def _accept_on_chain(
     # Bytes that may still become HTTP must not pass the filters for HTTP on a TCP chain.
     may_become_http = sniffed is UNFINISHED
     if found.tcp is not None and found.tls is not None:
-        http_chain = _http_chain_with_filters(matched, connection, sniffed)
+        http_chain = _alternative_http_chain(matched, connection, sniffed)
         if http_chain is not None:
-            may_become_http = True
-            if await sends_request(connection):
+            may_become_http = _has_request_filters(http_chain)
+            if _needs_http_chain(await sniff_request(connection), http_chain):
                 chain = matched.listener.chains_by_id[id(http_chain)]
     info = _connection_info(matched, chain, connection, sniffed.server_name, accepted)
     if found.local_only is not None and not context.deps.plaintext_clients.admits(found.local_only, info):
@@ -329,7 +330,7 @@ def _allows_reuse(
         return False
     # On these ports, the first bytes of a stream may still make it HTTP.
     connection = accepted.connection
-    return _http_chain_with_filters(matched, connection, sniffed) is None
+    return _alternative_http_chain(matched, connection, sniffed) is None
 
 
 async def _accept_stream(
@@ -523,19 +524,29 @@ def _chain_for_http10(listener: Listener, properties: ConnectionProperties, foun
     return other if other is not None and other.tcp is not None and other.tcp.leads_to_services else found
 
 
-def _http_chain_with_filters(
+def _alternative_http_chain(
     matched: ListenerConnection, connection: Connection, sniffed: SniffResult
 ) -> FilterChain | None:
-    """The HTTP chain beside the TCP chain of a mutual TLS connection, if it has filters that TCP would skip.
+    """The HTTP chain beside the TCP chain of a mutual TLS connection, if the first bytes may still select it.
 
-    The sidecar of a caller does not know these filters, and forwards HTTP/1.0 as TCP.
+    The sidecar of a caller forwards HTTP/1.0 as TCP, which would skip the filters of that chain. To a container's port
+    without a service it also forwards HTTP/2 as TCP, which ``ForgeryCheck`` would refuse.
     """
     if matched.listener.listener.direction is not Direction.INBOUND or matched.port in matched.listener.server_first:
         return None
     found = _select_chain(matched, connection.local.host, SniffResult(sniffed.hello, HTTP1_OFFER))
     if found is None or found.http is None or found.tls is None or not found.tls.of_the_mesh:
         return None
-    return None if all(isinstance(spec, Tracing) for spec in request_filters(found.http)) else found
+    is_for_other_ports = not found.match.destination_port
+    return found if is_for_other_ports or _has_request_filters(found) else None
+
+
+def _needs_http_chain(first_bytes: SniffResult, http_chain: FilterChain) -> bool:
+    return first_bytes is HTTP2 or (bool(first_bytes.application_protocols) and _has_request_filters(http_chain))
+
+
+def _has_request_filters(chain: FilterChain) -> bool:
+    return chain.http is not None and not all(isinstance(spec, Tracing) for spec in request_filters(chain.http))
 
 
 def _forgery_check(

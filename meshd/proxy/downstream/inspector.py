@@ -66,12 +66,12 @@ def peek_nowait(connection: Connection) -> bytes | None:
     return data
 
 
-async def sends_request(connection: Connection) -> bool:
-    """Whether the client begins with HTTP at once. If it does so later, ``relay_first_line`` ends the connection."""
+async def sniff_request(connection: Connection) -> SniffResult:
+    """The version of HTTP with which the client begins at once. ``OPAQUE`` if it is silent."""
     if await sends_within(connection, FIRST_MESSAGE_WAIT):
         with trio.move_on_after(FIRST_MESSAGE_WAIT):
-            return bool((await inspect(connection, tls=False, http=True)).application_protocols)
-    return False
+            return await inspect(connection, tls=False, http=True)
+    return OPAQUE
 
 
 async def sniff(context: DownstreamContext, connection: Connection, matched: ListenerConnection) -> SniffResult | None:
