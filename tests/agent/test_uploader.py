@@ -220,7 +220,7 @@ async def test_looking_is_written_down_once_in_a_while(control: RunningControl) 
     "wrong",
     [
         {"status": "good"},
-        {"path": "/é"},
+        {"path": "/a\r\nb: c"},
         {"path": "/" * 257},
         {"id": "a\r\nb: c"},
         {"since": -1},

@@ -49,8 +49,8 @@ time.sleep(600)
 """
 FAILING_HERE = {"cert local-ca": 1, "password": 2}
 """There is no local CA, and no password on standard input."""
-FAILING_AT_START = {"capture node": 78, "state mirror": 65}
-"""They need a Kubernetes node or cluster."""
+FAILING_AT_START = {"capture node": 78, "intercept": 69, "state mirror": 65}
+"""They need a Kubernetes node or cluster, or a mesh with tunnels."""
 
 
 @contextmanager

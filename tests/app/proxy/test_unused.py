@@ -80,11 +80,13 @@ SETTINGS = {
 --upstream=:8081 --service=other --version=v2 --protocol=tcp --outbound=127.0.0.1:PORT7 --inbound=127.0.0.1:PORT7
 --bind=db:5432=127.0.0.1:PORT7 --group=vm --exec-probes --advertise=127.0.0.9 --upstream-source=127.0.0.6
 --dns=127.0.0.1:0 --captured --plain --istio-agent=127.0.0.1:PORT7 --app-metrics=8080/metrics --long-polls=/poll
+--tunnel
 --app-probes={{"/app-health/a/readyz":{{"tcpSocket":{{"port":1}}}}}}
 """.split(),
     "gateway": f"""{COMMON}
 --port=81=127.0.0.1:PORT7 --acme=a@example.com --name=other --mesh-config=settings.yaml --mesh-networks=networks.yaml
 --proxy-config={{"gatewayTopology":{{"numTrustedProxies":2}}}} --istio-metrics=127.0.0.1:PORT7 --publish=a.test=:1
+--tunnels=127.0.0.1:PORT7
 """.split(),
 }
 NEEDS = {"--publish": "--port=80=127.0.0.1:PORT8", "--exec-probes": "--group=vm"}

@@ -225,7 +225,7 @@ class FailingMesh:
 
     async def gateway(self, name: str):
         account = Workload("istio-system", name, name, (("istio", "ingressgateway"),))
-        gateway = self.machines.gateway(account, name, {}, self.controls[0])
+        gateway = self.machines.gateway(account, name, {}, self.controls[0], tunnels=False)
         await gateway.proxy.ready()
         return gateway
 

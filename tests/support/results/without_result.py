@@ -36,7 +36,7 @@ RUNNING = {
     "control": "--store empty --state state --listen 127.0.0.1:0 --console 127.0.0.1:{port}",
     "demo": "--visits 0 --port 127.0.0.1:{port}",
     "gateway": f"--config mesh.yaml --port 8080=127.0.0.1:0 {PROXY}",
-    "intercept": "",
+    "intercept": "shop -- sleep 600",
     "run": f"{SIDECAR} sleep 600",
     "sidecar": SIDECAR,
     "state mirror": "--state state --store kubernetes:///missing --state-secret meshd-system/state",
