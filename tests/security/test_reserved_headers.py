@@ -9,6 +9,9 @@ from contextlib import suppress
 import attrs
 import pytest
 import trio
+from h2.config import H2Configuration
+from h2.connection import H2Connection
+from h2.events import RequestReceived
 from hyperframe.frame import SettingsFrame
 
 from meshd.config.compiler.snapshot import compile_snapshot
@@ -62,9 +65,19 @@ async def test_http2_does_not_pass_as_tcp(nursery, autojump_clock, destination):
     assert await received(sidecars, destination, [offer, PREFACE + b"forged"], 1) == offer
 
 
-async def at_port_without_service(nursery):
+class Http2Sidecars(Sidecars):
+    """The application sends its settings, for which a sidecar waits before its first request."""
+
+    async def serve(self, connection, _):
+        while data := await connection.receive():
+            self.received += data
+            if data.startswith(PREFACE):
+                await connection.send(SettingsFrame().serialize())
+
+
+async def at_port_without_service(nursery, sidecars):
     """As between containers, the caller's sidecar sends TCP, and the chains of the server's are for all ports."""
-    sidecars = await Sidecars().start(nursery, service("TCP"))
+    await sidecars.start(nursery, service("TCP"))
     snapshot = compile_snapshot(Mesh.of(documents(service())), RECEIVER)
     [inbound] = (each for each in snapshot.listeners if each.name == "virtualInbound")
     own = (chain for chain in inbound.chains if chain.match.destination_port == SERVER.port)
@@ -74,17 +87,18 @@ async def at_port_without_service(nursery):
 
 
 async def test_http2_works_at_a_port_without_a_service(nursery, autojump_clock):
-    sidecars = await at_port_without_service(nursery)
+    sidecars = await at_port_without_service(nursery, Http2Sidecars())
     request = H2Request("", h2_fields((b"x-meshd-caller", b"forged"), method=b"GET"))
     start = PREFACE + SettingsFrame().serialize() + frames(request)
+    assert await received(sidecars, SERVICE, [start], pause=1) == b"", "after a pause, the connection is TCP"
     data = await received(sidecars, SERVICE, [start])
-    assert data.startswith(PREFACE)
-    assert data != start
-    assert await received(sidecars, SERVICE, [start], pause=1) == b"", "later, the connection is TCP"
+    server = H2Connection(H2Configuration(client_side=False))
+    [head] = (event for event in server.receive_data(data) if isinstance(event, RequestReceived))
+    assert b"forged" not in dict(head.headers).values()
 
 
 async def test_all_else_stays_tcp_at_a_port_without_a_service(nursery, autojump_clock):
-    sidecars = await at_port_without_service(nursery)
+    sidecars = await at_port_without_service(nursery, Sidecars())
     for pieces in (*OTHER_PROTOCOLS.values(), [b"GET / HTTP/1.1\r\nHost: web\r\n\r\n"]):
         for pause in (0, 1):
             assert await received(sidecars, SERVICE, pieces, pause) == b"".join(pieces)
