@@ -12,10 +12,14 @@ import grpc
 import pytest
 import trio
 
+from meshd.net.address import Address
+from meshd.net.grpc.wire import frame
+from meshd.net.http.headers import Headers, ResponseHead
 from meshd.protocol.snapshot.filters import Authorization
 from meshd.protocol.snapshot.listener import DownstreamTls
 from meshd.protocol.snapshot.route import DirectResponse, RetryPolicy
 from tests.support.builders.snapshots import cluster, forward, gateway, route
+from tests.support.fakes.backends import GRPC, FakeUpstream
 from tests.support.mesh.engine import RunningProxy
 from tests.support.mesh.sidecars import LOOPBACK, WEB_TLS, LoopbackMesh
 from tests.support.servers.web import grpc_server
@@ -244,6 +248,27 @@ async def test_a_server_that_breaks_off_says_so_at_the_end(client: GrpcClient) -
 
     await client.call(use)
     assert 'grpc_response_status="15"' in client.proxies[0].metrics()
+
+
+@pytest.mark.parametrize("rest", [b"", frame(b"second")[:-2]], ids=["between messages", "within a message"])
+async def test_a_lost_server_is_unavailable(loopback: LoopbackMesh, rest: bytes) -> None:
+    async def begin(stream, _received):
+        await stream.respond(ResponseHead(200, Headers.of([GRPC]), length=None), frame(b"first") + rest, end=False)
+        await trio.sleep_forever()
+
+    server = FakeUpstream(behaviour=begin)
+    address = await loopback.nursery.start(server.run, loopback.network, Address(LOOPBACK, 0))
+    proxies = await loopback.pair(address.port, http2=True)
+
+    def use(channel: grpc.Channel) -> None:
+        call = channel.unary_stream("/talk.Talk/Watch")(b"", timeout=PATIENCE)
+        assert next(call) == b"first"
+        trio.from_thread.run_sync(server.stop)
+        with pytest.raises(grpc.RpcError) as lost:
+            next(call)
+        assert lost.value.code() is grpc.StatusCode.UNAVAILABLE
+
+    await GrpcClient(str(proxies[0].address("virtualOutbound")), proxies).call(use)
 
 
 async def test_the_server_hears_of_a_client_that_cancels(client: GrpcClient, service: GrpcService) -> None:

@@ -14,6 +14,7 @@ tunnel is reset.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final, cast
 
@@ -64,7 +65,7 @@ from meshd.proxy.http.body import MAX_WRITE_SIZE, PIECE_SIZE
 from meshd.proxy.http.envoy_filters import ServerHeader
 from meshd.proxy.http.headers import ForwardingHeaders
 from meshd.proxy.http.reachability import check_application
-from meshd.proxy.http.reading import MAX_FIRST_PIECE_SIZE
+from meshd.proxy.http.reading import CLOSED_ERRORS, MAX_FIRST_PIECE_SIZE
 from meshd.proxy.http.replies import (
     ClientGone,
     Overloaded,
@@ -73,6 +74,7 @@ from meshd.proxy.http.replies import (
     from_error,
     grpc_status_of,
     local_response,
+    unavailable_trailers,
 )
 from meshd.proxy.http.request import ProxyExchange, Tunnel
 from meshd.proxy.http.router import RouteEntry, not_found
@@ -245,6 +247,7 @@ class HttpConnection:
         running = exchange.config.observers.running
         running[exchange] = None
         is_counted = True
+        response: Response | None = None
         try:
             try:
                 response = self._prepare_request(exchange)
@@ -263,10 +266,7 @@ class HttpConnection:
             await _send(exchange, response)
         except Exception as error:  # noqa: BLE001 - a bug ends its exchange and nothing else
             if is_expected(error):
-                cause = cast("Exception", first_error(error))
-                _record_failure(exchange, cause)
-                stream.abort(cause)
-                strip_traceback(cause)
+                await self._abort(exchange, response, cast("Exception", first_error(error)))
             else:
                 request_id = exchange.request_id.decode("ascii", "replace")
                 report_bug(error, Owner.REQUEST, exchange.connection.listener, request_id=request_id)
@@ -289,6 +289,15 @@ class HttpConnection:
             elif is_counted:
                 exchange.config.observers.request(exchange, exchange.runtime.now())
 
+    async def _abort(self, exchange: ProxyExchange, response: Response | None, cause: Exception) -> None:
+        """End an exchange whose response cannot be completed."""
+        _record_failure(exchange, cause)
+        # Another proxy needs the reset, by which it logs the failure and counts it for outlier detection.
+        if exchange.grpc and response is not None and isinstance(cause, UpstreamError) and not self.is_proxy():
+            await _end_grpc_call(exchange, response.head, cause)
+        exchange.stream.abort(cause)
+        strip_traceback(cause)
+
     def _prepare_request(self, exchange: ProxyExchange) -> Response | None:
         """Process a request head before the filter chain.
 
@@ -298,10 +307,7 @@ class HttpConnection:
         head = exchange.request
         headers = head.headers
         if head.method == b"POST":
-            content_type = headers.get(b"content-type")
-            exchange.grpc = (
-                content_type is not None and content_type.startswith(_GRPC) and content_type[16:17] in (b"", b"+", b";")
-            )
+            exchange.grpc = _is_grpc(headers)
         received = _received_headers(head) if manager.http.records_headers else None
         head.raw = b""
         metadata, exchange.client_id, exchange.overrides = self._forwarding.apply(exchange)
@@ -569,6 +575,25 @@ async def _send_internal_error(exchange: ProxyExchange) -> None:
         await stream.respond(response.head, response.body.receive_nowait(), end=True)
     except (MeshdError, OSError, trio.ClosedResourceError, trio.BrokenResourceError) as failure:
         stream.abort(failure)
+
+
+def _is_grpc(headers: Headers) -> bool:
+    content_type = headers.get(b"content-type")
+    return content_type is not None and content_type.startswith(_GRPC) and content_type[16:17] in (b"", b"+", b";")
+
+
+async def _end_grpc_call(exchange: ProxyExchange, head: ResponseHead, error: UpstreamError) -> None:
+    """End a gRPC response with the status of a lost connection. Clients report a reset as INTERNAL, and do not retry."""
+    stream = exchange.stream
+    may_have_trailers = stream.response_started and exchange.request.version == "HTTP/2" and head.length is None
+    # A filter may have translated the response to gRPC-Web, which has its status in the body.
+    if not may_have_trailers or not _is_grpc(head.headers):
+        return
+    trailers = unavailable_trailers(error)
+    with suppress(*CLOSED_ERRORS):
+        await stream.send_trailers(trailers)
+        exchange.response_trailers = trailers
+        _record_grpc_status(exchange, head, trailers)
 
 
 def _record_grpc_status(exchange: ProxyExchange, head: ResponseHead, trailers: Headers | None) -> None:

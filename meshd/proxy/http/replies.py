@@ -45,6 +45,7 @@ _HOST_FAILURE_FLAGS = frozenset(
 _GRPC_OF_STATUS = {400: 13, 401: 16, 403: 7, 404: 12, 429: 14, 502: 14, 503: 14, 504: 14}
 _GRPC_UNKNOWN = 2
 _GRPC_DEADLINE_EXCEEDED = 4
+_GRPC_UNAVAILABLE = 14
 _TLS_RECORD = b"\x16\x03"
 """The first bytes of a TLS handshake."""
 _UNPRINTABLE = re.compile(r"[^\x20-\x7e]+")
@@ -262,6 +263,12 @@ def _from_upstream(error: UpstreamError, attempts: int) -> Reply:
 def grpc_status_of(status: int) -> int:
     """The gRPC status of a response without one, by its HTTP status (gRPC, "HTTP to gRPC Status Code Mapping")."""
     return _GRPC_OF_STATUS.get(status, _GRPC_UNKNOWN)
+
+
+def unavailable_trailers(error: UpstreamError) -> Headers:
+    """The end of a gRPC response whose server has failed after sending the head."""
+    message = f"upstream disconnect/reset after headers. reset reason: {error.reason}".encode()
+    return Headers.of([(b"grpc-status", b"%d" % _GRPC_UNAVAILABLE), (b"grpc-message", write_grpc_message(message))])
 
 
 def phrase(status: int) -> bytes:
