@@ -81,6 +81,8 @@ class Chain:
             "Chromium repeats a request if a used connection closes": entry == ("chromium", "1")
             and (self.hops == "1" or self.front == "haproxy")
             and quitter == SERVER,
+            "nginx can miss a close that arrives with the end of an upload": bool(script.upload)
+            and (self.front, self.hops[0], quitter, script.phase) == ("nginx", "1", CLIENT, "wait"),
             "nginx uses one direction at a time": self.front == "nginx" and kind == "duplex",
             "nginx sends no 100 with HTTP/2": (self.front, self.hops[0]) == ("nginx", "2")
             and script.expects
@@ -118,6 +120,7 @@ class Chain:
         """Remove what disturbs other scripts, or is a race with the kernel even without proxies."""
         hop = self.hops[-1] if script.quitter == SERVER else self.hops[0]
         can_reset = hop == "1" and (script.quitter == SERVER or self.client == SCRIPTED)
+        may_respond_early = script.kind == "early" or script.quitter == SERVER
         return attrs.evolve(
             script,
             resets=script.resets and can_reset,
@@ -130,6 +133,8 @@ class Chain:
             has_response_length=script.has_response_length or self._may_miss_reset(script),
             # Java 17 can misread frames that arrive with the 101.
             client_begins=self.client == "java",
+            # If nginx responds before it has read the whole upload, it closes the connection without announcing that.
+            reuses_connection=not (self.front == "nginx" and may_respond_early),
         )
 
     def _adapt_interim(self, statuses: tuple[int, ...]) -> tuple[int, ...]:

@@ -92,7 +92,7 @@ class Client:
         seen.is_over = True
         if not (seen.is_complete and call.has_sent_all):
             stream.quit(resets=script.resets and script.quitter == CLIENT)
-        elif isinstance(stream, Http1Stream) and stream.is_open:
+        elif isinstance(stream, Http1Stream) and stream.is_open and script.reuses_connection:
             self._idle.append(stream)
         elif isinstance(stream, Http1Stream):
             stream.quit()

@@ -63,6 +63,8 @@ class Script:
     """Whether the proxies forward the close of a tunnel as a close. Other proxies may take it for a failure."""
     client_begins: bool = False
     """Whether the server of a WebSocket waits for the first piece of the upload before it sends."""
+    reuses_connection: bool = True
+    """Whether the client may send its next request on the same HTTP/1.1 connection."""
 
     def delay(self, step: str) -> float:
         """The seconds before a step."""
