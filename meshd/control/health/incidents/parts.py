@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import cached_property
 from typing import Final
 
 import attrs
 
 from meshd.control.graph.builder import SLOT
-from meshd.control.health.incidents.history import History, Interval, Part, Subject, View
+from meshd.control.health.incidents.history import ALL, SERVED, History, Interval, Part, Subject, View
 from meshd.control.health.incidents.measures import MIN_EXCESS, Comparison, Kind, Measure, Share
 from meshd.control.releases.verdict import Verdict
 
@@ -33,13 +34,24 @@ class Breakdown:
     def compare(self, part: Part) -> Comparison:
         timeline = self.history.timeline(self.subject, part)
         usual = timeline.before(self.began - SLOT, self.excluded)
+        return Comparison(self.measure, usual, timeline.between(*self._interval))
+
+    @cached_property
+    def _interval(self) -> Interval:
+        """The time for which the figures are."""
         begin, end = self.began, self.last_bad
         # The first and the last slot also have calls just before and after the incident.
         if end - begin > 3 * SLOT:
             begin += SLOT
         if end - begin > 3 * SLOT and end < self.history.end:
             end -= SLOT
-        return Comparison(self.measure, usual, timeline.between(begin, end))
+        # With short bursts, as in a crash loop, these two slots can have most of the bad calls.
+        return max((begin, end), (self.began, self.last_bad), key=self._bad_share)
+
+    def _bad_share(self, interval: Interval) -> float:
+        """Retries can hide the failures of instances from the callers."""
+        timelines = (self.history.timeline(self.subject, part) for part in (ALL, SERVED))
+        return max(self.measure.share(timeline.between(*interval)).value for timeline in timelines)
 
     def compare_each(self, view: View) -> dict[Part, Comparison]:
         if self.measure.kind is Kind.MISSING:

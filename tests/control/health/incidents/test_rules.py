@@ -1,6 +1,7 @@
 """Incidents in a simulated shop: the lines name the right place, and a healthy mesh has none."""
 
 import math
+import re
 from itertools import groupby
 
 import attrs
@@ -683,3 +684,13 @@ async def test_a_healthy_hour_has_no_incident(seed, has_routes):
     shop = Shop(seed, has_routes=has_routes)
     await live_healthy(shop, hours=1)
     assert not shop.warned
+
+
+async def test_the_figure_counts_bursts_at_the_start_and_the_end():
+    """An application in a crash loop can work for all the time in between."""
+    shop = await usual_shop(rate=20.0)
+    bursts = [(shop.now + 1, shop.now + 5.2), (shop.now + 20, shop.now + 24)]
+    shop.faults["stock"].append(lambda call: (500, 0.0) if any(a <= call.at < b for a, b in bursts) else None)
+    await shop.run(150)
+    [percent] = re.findall(r"stock: ([\d.]+)% of requests failed", shop.text())
+    assert 25 <= float(percent) <= 40, "8.2 of 25 seconds"
