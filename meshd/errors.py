@@ -234,10 +234,18 @@ class UpstreamError(MeshdError):
         cause: The detail, such as the operating system's message, or "".
         sent: True when any byte of the request may have reached the upstream.
         hint: How to correct the failure. None selects the usual hint of the flag; "" is for a cause that has its own.
+        reset_code: HTTP/2's error code, if the upstream has reset the stream.
     """
 
     def __init__(
-        self, reason: str, flag: ResponseFlag, *, cause: str = "", sent: bool = False, hint: str | None = None
+        self,
+        reason: str,
+        flag: ResponseFlag,
+        *,
+        cause: str = "",
+        sent: bool = False,
+        hint: str | None = None,
+        reset_code: int | None = None,
     ) -> None:
         super().__init__(f"{reason}: {cause}" if cause else reason)
         self.reason = reason
@@ -245,6 +253,7 @@ class UpstreamError(MeshdError):
         self.cause = cause
         self.sent = sent
         self.hint = hint
+        self.reset_code = reset_code
 
     @property
     def is_refused_stream(self) -> bool:

@@ -39,6 +39,7 @@ from meshd.net.abc import Connection, DnsUnavailable
 from meshd.net.address import Address, is_ip_literal
 from meshd.net.http.abc import Body, ServerStream
 from meshd.net.http.body import EMPTY_BODY
+from meshd.net.http.h2.frames import CONNECT_ERROR
 from meshd.net.http.handler import HeaderWatch
 from meshd.net.http.headers import (
     KEY_SIZE,
@@ -292,9 +293,8 @@ class HttpConnection:
     async def _abort(self, exchange: ProxyExchange, response: Response | None, cause: Exception) -> None:
         """End an exchange whose response cannot be completed."""
         _record_failure(exchange, cause)
-        # Another proxy needs the reset, by which it logs the failure and counts it for outlier detection.
-        if exchange.grpc and response is not None and isinstance(cause, UpstreamError) and not self.is_proxy():
-            await _end_grpc_call(exchange, response.head, cause)
+        if isinstance(cause, UpstreamError) and response is not None and _is_grpc_stream(exchange, response.head):
+            await _end_grpc_stream(exchange, response.head, cause, is_for_proxy=self._peer_trusted)
         exchange.stream.abort(cause)
         strip_traceback(cause)
 
@@ -582,16 +582,30 @@ def _is_grpc(headers: Headers) -> bool:
     return content_type is not None and content_type.startswith(_GRPC) and content_type[16:17] in (b"", b"+", b";")
 
 
-async def _end_grpc_call(exchange: ProxyExchange, head: ResponseHead, error: UpstreamError) -> None:
-    """End a gRPC response with the status of a lost connection. Clients report a reset as INTERNAL, and do not retry."""
-    stream = exchange.stream
-    may_have_trailers = stream.response_started and exchange.request.version == "HTTP/2" and head.length is None
+def _is_grpc_stream(exchange: ProxyExchange, head: ResponseHead) -> bool:
+    """Whether the client has got this head of a gRPC response, and waits for its status in trailers."""
+    if not exchange.grpc or exchange.request.version != "HTTP/2" or not exchange.stream.response_started:
+        return False
     # A filter may have translated the response to gRPC-Web, which has its status in the body.
-    if not may_have_trailers or not _is_grpc(head.headers):
+    return head.length is None and _is_grpc(head.headers)
+
+
+async def _end_grpc_stream(
+    exchange: ProxyExchange, head: ResponseHead, error: UpstreamError, *, is_for_proxy: bool
+) -> None:
+    """Give the client the status that it would get without proxies.
+
+    It takes the status from the code of a reset, and reports a lost connection as UNAVAILABLE. No code has that
+    meaning, so the last proxy sends trailers. Between proxies, CONNECT_ERROR stands for the lost connection, because
+    only a reset counts for the caller's response flags and outlier detection.
+    """
+    code = CONNECT_ERROR if error.reset_code is None else error.reset_code
+    if is_for_proxy or code != CONNECT_ERROR:
+        exchange.stream.abort(StreamReset(code))
         return
-    trailers = unavailable_trailers(error)
+    trailers = unavailable_trailers()
     with suppress(*CLOSED_ERRORS):
-        await stream.send_trailers(trailers)
+        await exchange.stream.send_trailers(trailers)
         exchange.response_trailers = trailers
         _record_grpc_status(exchange, head, trailers)
 

@@ -265,10 +265,10 @@ def grpc_status_of(status: int) -> int:
     return _GRPC_OF_STATUS.get(status, _GRPC_UNKNOWN)
 
 
-def unavailable_trailers(error: UpstreamError) -> Headers:
-    """The end of a gRPC response whose server has failed after sending the head."""
-    message = f"upstream disconnect/reset after headers. reset reason: {error.reason}".encode()
-    return Headers.of([(b"grpc-status", b"%d" % _GRPC_UNAVAILABLE), (b"grpc-message", write_grpc_message(message))])
+def unavailable_trailers() -> Headers:
+    """The end of a gRPC response whose server has disconnected after sending the head."""
+    message = b"upstream disconnect after headers"
+    return Headers.of([(b"grpc-status", b"%d" % _GRPC_UNAVAILABLE), (b"grpc-message", message)])
 
 
 def phrase(status: int) -> bytes:

@@ -42,6 +42,7 @@ FRAME_SIZE_ERROR: Final = 0x6
 REFUSED_STREAM: Final = 0x7
 CANCEL: Final = 0x8
 COMPRESSION_ERROR: Final = 0x9
+CONNECT_ERROR: Final = 0xA
 ENHANCE_YOUR_CALM: Final = 0xB
 
 CODES: Final = (
@@ -194,9 +195,8 @@ def stream_reset_error(code: int) -> UpstreamError:
     flag = ResponseFlag.UPSTREAM_REMOTE_RESET
     if code == REFUSED_STREAM:
         return UpstreamError(_REFUSED, flag, cause="refused", sent=False)
-    return UpstreamError(
-        "remote reset", flag, cause=f"the server reset the request with {error_code_name(code)}", sent=True
-    )
+    cause = f"the server reset the request with {error_code_name(code)}"
+    return UpstreamError("remote reset", flag, cause=cause, sent=True, reset_code=code)
 
 
 def connection_ended_error(error: Exception, *, answered: bool) -> Exception:

@@ -502,6 +502,7 @@ class H2ServerConnection(Side):
         service = self._service
         if self._starting_streams:
             self._count_starting(-self._starting_streams)
+        is_cancelled = False
         try:
             # A request that the client has reset in the same packet is not started.
             if not stream.has_failed:
@@ -510,14 +511,19 @@ class H2ServerConnection(Side):
                     await service.fail(stream, None)
         except Exception as error:  # noqa: BLE001 - whatever it is, it ends this exchange and nothing else
             await service.fail(stream, error)
+        except trio.Cancelled:
+            is_cancelled = True
+            raise
         finally:
-            self._finish(stream)
+            self._finish(stream, is_cancelled=is_cancelled)
 
-    def _finish(self, stream: H2ServerStream) -> None:
+    def _finish(self, stream: H2ServerStream, *, is_cancelled: bool) -> None:
         engine = self.engine
         engine.streams.pop(stream.stream_id, None)
         if not stream.send_ended:
-            engine.reset(stream.stream_id, INTERNAL_ERROR)
+            # After a cancellation, the end of the connection tells a gRPC client to continue its stream elsewhere.
+            if not (is_cancelled and stream.response_started):
+                engine.reset(stream.stream_id, INTERNAL_ERROR)
         else:
             self._premature -= 1
             if not stream.body.ended:

@@ -67,6 +67,23 @@ async def test_streams_run_at_once(connect) -> None:
     await peer.wait_for(h2.events.StreamEnded, slow)
 
 
+async def test_a_stop_ends_running_responses_with_the_connection(connect) -> None:
+    """For gRPC, a lost connection is UNAVAILABLE, and a reset would be INTERNAL."""
+
+    async def handler(stream: ServerStream) -> None:
+        await stream.respond(ResponseHead(200, length=None), end=False)
+        await trio.sleep_forever()
+
+    peer, served = await connect(handler)
+    served.wire.sends_directly = True
+    for _ in range(20):
+        await peer.wait_for(h2.events.ResponseReceived, await peer.request())
+    served.scope.cancel()
+    await trio.testing.wait_all_tasks_blocked()
+    assert peer.closed
+    assert not [event for event in peer.events if isinstance(event, h2.events.StreamReset | h2.events.StreamEnded)]
+
+
 async def test_a_large_body_waits_for_the_window(connect) -> None:
     sent: list[int] = []
 
