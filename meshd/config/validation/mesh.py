@@ -290,7 +290,7 @@ def _check_log_format(log: AccessLog, path: Path, field: str = "logFormat") -> I
     problem = log_format_error(log)
     if not problem:
         return
-    effect = "log lines have only the time, method, protocol, status, flags and duration"
+    effect = "log lines have only the time, method, protocol, status, flags and duration until you correct the format"
     if usable_layout(log) != MINIMAL_LAYOUTS[log.encoding]:
         effect = f"log lines have - for {', '.join(f'%{name}%' for name in unknown_operators(log.layout))}"
     yield not_supported((*path, field), f"{problem}; {effect}")

@@ -52,7 +52,9 @@ def test_a_log_format_that_cannot_be_used_is_told() -> None:
     [line] = [
         line for line in problem_lines(f"{HEAD}  mesh: 'accessLogFormat: \"100%\"'\n") if "accessLogFormat" in line
     ]
-    assert line.endswith("; log lines have only the time, method, protocol, status, flags and duration")
+    assert line.endswith(
+        "; log lines have only the time, method, protocol, status, flags and duration until you correct the format"
+    )
 
 
 def test_formats_of_providers_are_looked_at() -> None:
