@@ -120,7 +120,7 @@ def open_store(
     )
     # Unlike ``trio.current_time``, this also works in a thread.
     clock = trio.lowlevel.current_clock().current_time
-    reader = FileReader(store, clock, memory=last_valid, last_good=memory)
+    reader = FileReader(store, clock, memory=last_valid, last_good=memory, etcd_mark=state / ETCD_MARK)
     saved = VersionFile(state / STORE_VERSIONS, memory.save)
     saved.load()
     files = FileSource(

@@ -229,7 +229,7 @@ def loss_finding(
 
 
 def _loss_hint(*arguments: str) -> str:
-    return f"or run `meshd accept-loss {shlex.join(arguments)}`"
+    return f"or run `meshd accept-loss {shlex.join(arguments)}` to remove what is missing, including policies"
 
 
 def read_entries(loader: Loader, text: bytes | str, file: str, rank: float = OPERATOR_RANK) -> tuple[Entry, ...]:

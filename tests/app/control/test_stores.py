@@ -104,6 +104,24 @@ async def test_another_prefix_does_not_remove_the_resources_of_an_etcd(tmp_path,
         await published_names(source_of(etcd, tmp_path))
 
 
+async def test_an_empty_directory_does_not_remove_the_resources_of_an_etcd(tmp_path, autojump_clock):
+    store, state = tmp_path / "mesh", tmp_path / "state"
+    store.mkdir()
+    state.mkdir()
+    await published_names(source_of(store, state))
+    (state / ETCD_MARK).write_text("shop/")
+    source = source_of(store, state)
+    with pytest.raises(SourceLost, match=r"was in etcd before.*meshd accept-loss files.*policies"):
+        await published_names(source)
+    assert await source.accept_loss()
+    assert await published_names(source) == []
+    assert await published_names(source_of(store, state)) == [], "the next start knows that the loss was accepted"
+
+    (state / ETCD_MARK).write_text("shop/")
+    (store / "policy.yaml").write_text(POLICY)
+    assert await published_names(source_of(store, state)) == ["policy.yaml"]
+
+
 async def test_a_new_replica_learns_of_the_previous_store(tmp_path, monkeypatch, autojump_clock):
     store, first, second = (tmp_path / name for name in ("mesh", "first", "second"))
     etcd, key = FakeEtcd().install(monkeypatch), tmp_path / "state.key"

@@ -13,7 +13,7 @@ import pytest
 from meshd.config.documents.directory import DirectoryStore
 from meshd.config.documents.removals import is_policy
 from meshd.config.documents.source import SourceLost
-from meshd.config.yaml.document import Key
+from meshd.config.yaml.document import CLUSTER_PREFIX, Key
 from meshd.config.yaml.loader import Loader
 from meshd.control.sources.last_valid import RECORD, LastValidResourceStore
 from meshd.control.sources.merger import SourceMerger
@@ -534,6 +534,19 @@ def test_an_empty_store_is_lost_under_another_spelling(process, monkeypatch):
     process.root = Path("store")
     with pytest.raises(SourceLost):
         process.restart()
+
+
+def test_an_empty_directory_does_not_remove_the_policies_of_a_cluster(process):
+    process.memory.save()
+    index = process.home / "state/index.json"
+    index.write_text(index.read_text().replace(f"{process.root}/", CLUSTER_PREFIX))
+    (process.home / "state" / RECORD).unlink()
+    shutil.rmtree(process.root)
+    process.root.mkdir()
+    with pytest.raises(SourceLost, match="was in Kubernetes before"):
+        process.start()
+    process.write("r.yaml", policy("r"))
+    assert process.after(10) == "r"
 
 
 def test_an_error_of_the_file_system_makes_the_set_stale(process, monkeypatch):
