@@ -146,6 +146,8 @@ def test_a_policy_stays_in_force_while_its_file_is_invalid(tmp_path: Path, last_
             assert finished(tmp_path, "history")[1].count("\n") == versions
 
         last_part.final_checks.append(has_history)
+        # `meshd backup` refuses a store that has a policy in force only with an error.
+        last_part.names = [name for name in last_part.names if name != "restore"]
         expected = ["TEXT", "status 403"]
         disturb(last_part, [control, gateway], lambda: [text_or_status(f"{url}/{path}") for path in "ba"] == expected)
 
