@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import re
 import shlex
-import shutil
 import subprocess
 import sys
 from collections.abc import Iterator, Mapping
@@ -20,6 +19,7 @@ import attrs
 import pytest
 
 from tests.support.builders.pki import make_ca
+from tests.support.servers.envoy import envoy_path
 from tests.support.system.http import Handler, ThreadedServer
 from tests.support.system.pages import STEP, install_programs, read_page, split_commands, start, stop
 from tests.support.system.paths import ROOT
@@ -291,14 +291,13 @@ def wait_for_site(site: Site) -> None:
 @pytest.mark.parametrize("name", [*ESSENTIAL, *(pytest.param(name, marks=pytest.mark.long) for name in OTHERS)])
 def test_a_guide_opens_only_what_it_intends(name: str, tmp_path: Path) -> None:
     guide = (ESSENTIAL | OTHERS)[name]
-    if name == "envoy" and shutil.which("envoy") is None:
-        pytest.skip("needs Envoy")
+    variables = {variable: envoy_path() if value == "envoy" else value for variable, value in guide.variables.items()}
     steps = [step for section in guide.sections for step in read_steps(section)]
     with machine_with_strangers() as strangers, ExitStack() as stack:
         for port in APPLICATION_PORTS:
             if not any(f"http.server {port}" in step["text"] for step in steps):
                 stack.enter_context(ThreadedServer(Application, port=port))
-        reader = Reader(tmp_path, guide.variables)
+        reader = Reader(tmp_path, variables)
         stack.callback(reader.close)
         reader.follow(steps)
         if guide.then:

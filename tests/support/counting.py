@@ -36,6 +36,8 @@ def calls(run: Callable[[], object], *, builtin: bool = True) -> int:
 @contextlib.contextmanager
 def counting_lines():
     """How often each line runs. Calls would not show a loop that only compares."""
+    # The generators that earlier tests have left behind run a line when they are collected.
+    gc.collect()
     lines, before = Counter(), sys.gettrace()
 
     def count(frame, _event, _argument):

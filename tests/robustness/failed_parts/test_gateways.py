@@ -231,8 +231,12 @@ def test_processes_that_hang(tmp_path: Path, data_plane: str, source: str) -> No
 @pytest.mark.usefixtures("expected_restarts")
 def test_what_only_envoy_does_not_serve(tmp_path: Path, data_plane: str, source: str) -> None:
     with open_site(tmp_path, data_plane, source) as site:
+        # An Envoy that has got the previous certificate would keep it.
+        assert site.program.stop() == 0
         site.put_secret(*issue(SECRET_HOST, key=ed448.Ed448PrivateKey.generate()))
-        site.restart()
+        if site.has_control:
+            assert finished(site.operator, "reload", str(site.control.process.pid))[0] == 0
+        site.start()
         site.expect_fault(SECRET_HOST, "Envoy has not loaded it", "read the proxy's log")
         site.put_secret(*issue(SECRET_HOST))
         site.expect_health()
