@@ -113,8 +113,10 @@ class Site:
         context = ssl.create_default_context(cadata=CA.pem)
         try:
             with closing(http.client.HTTPConnection(host)) as client:
-                with socket.create_connection(("127.0.0.1", self.port), 5) as plain:
-                    client.sock = context.wrap_socket(plain, server_hostname=host)
+                # `wrap_socket` leaks a connected socket that the peer has already reset.
+                client.sock = context.wrap_socket(socket.socket(), server_hostname=host)
+                client.sock.settimeout(5)
+                client.sock.connect(("127.0.0.1", self.port))
                 client.request("GET", "/")
                 return client.getresponse().status == 200
         except (OSError, http.client.HTTPException):
