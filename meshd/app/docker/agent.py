@@ -44,12 +44,11 @@ from meshd.protocol.messages.docker import (
     REPORT_INTERVAL,
     REPORT_PATH,
     TUNNEL_MACHINE,
-    EngineReport,
     ProxyTokenRequest,
     fit_report,
 )
 from meshd.protocol.messages.node import JoinToken
-from meshd.protocol.messages.proxy import MAX_LABELS, MAX_MESSAGE_SIZE, read, write
+from meshd.protocol.messages.proxy import MAX_LABELS, read, write
 from meshd.units import SECONDS
 
 logger = logging.getLogger(__name__)
@@ -266,7 +265,7 @@ class DockerAgent:
                 if logs.problem:
                     warnings = (logs.problem, *report.warnings)[:MAX_REPORTED_PROBLEMS]
                     report = attrs.evolve(report, warnings=warnings)
-                await _send_report(agent, report)
+                await agent.request(b"PUT", REPORT_PATH, write(fit_report(report)))
                 watcher.joined.set()
             except MeshdError:
                 # The node agent logs the problems of its link.
@@ -282,17 +281,6 @@ class DockerAgent:
             with trio.move_on_after(CONNECT_TIMEOUT), suppress(ConnectionLost):
                 return await deps.network.connect(attrs.evolve(address, host=host))
         raise ConnectionLost(f"the control plane at {address} does not respond")
-
-
-async def _send_report(agent: NodeAgent, report: EngineReport) -> None:
-    body = write(fit_report(report))
-    try:
-        await agent.request(b"PUT", REPORT_PATH, body)
-    except MeshdError:
-        if len(body) <= MAX_MESSAGE_SIZE:
-            raise
-        # Gate for format 13: 0.8.0 refuses a larger report, and may close the connection before its response arrives.
-        await agent.request(b"PUT", REPORT_PATH, write(fit_report(report, MAX_MESSAGE_SIZE)))
 
 
 async def _is_refused(engine: DockerEngine, wait: float) -> bool:

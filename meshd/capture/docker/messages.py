@@ -217,7 +217,7 @@ class ContainerState:
     """One of its own addresses."""
     registered_host: str = ""
     tunnel_port: int | None = None
-    """As in ``Peer``. None if an agent of 0.8.0 has sent this state."""
+    """As in ``Peer``. None for a gateway, and after the container has ended."""
     gateway_hosts: tuple[tuple[str, str], ...] = ()
     """The ``tunnel_address`` of this machine, and the address at which this container reaches that gateway."""
     ports: tuple[ContainerPort, ...] = ()

@@ -229,7 +229,7 @@ def find_refused_visitors(container: Container, workload: ContainerWorkload, pol
     if ports := [str(each) for each in _captured_ports(container, workload) if policies.requires_mtls(each)]:
         hint = f"add it to the label {PERMISSIVE_PORTS}, or use {HOST} instead"
         if not permissive_ports(workload.labels).isdisjoint(map(int, ports)):
-            hint = "remove it from portLevelMtls, or upgrade the control plane"
+            hint = "remove it from portLevelMtls"
         yield f"STRICT refuses all external clients at its published port {first_names(ports)}: {hint}"
 
 

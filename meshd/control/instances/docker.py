@@ -102,7 +102,7 @@ def _with_facts(instance: Instance, container: Container) -> Instance:
         created=status.created or instance.created,
         started=max(instance.started, status.started, status.finished if status.restarts else 0),
         restarts=status.restarts,
-        crashes=tuple(map(_crash_of, _crashes_of(status))),
+        crashes=tuple(map(_crash_of, status.crashes)),
         is_present=True,
     )
     if labels := dict(status.build_labels):
@@ -177,14 +177,6 @@ def _with_problems(instance: Instance, status: ContainerStatus) -> Instance:
     warnings = tuple(mask_unprintable(each.text) for each in problems if not each.is_error)
     hint = SETTINGS_HINT if problems and not instance.is_faulty else instance.hint
     return attrs.evolve(instance, errors=errors, warnings=warnings, hint=hint)
-
-
-def _crashes_of(status: ContainerStatus) -> tuple[ContainerCrash, ...]:
-    # Gate for format 13: an agent of 0.8.0 sends no time of creation, and only the last exit.
-    is_restarted = status.condition in (ContainerCondition.RESTARTING, ContainerCondition.RESTARTED)
-    if not status.created and status.finished and (is_restarted or status.condition == ContainerCondition.FAILED):
-        return (ContainerCrash(status.finished, status.exit_code, status.is_out_of_memory),)
-    return status.crashes
 
 
 def _crash_of(crash: ContainerCrash) -> Crash:

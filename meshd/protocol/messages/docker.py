@@ -187,7 +187,7 @@ class EngineReport:
     statuses: tuple[ContainerStatus, ...] = attrs.field(default=(), validator=at_most(MAX_REPORTED_PROBLEMS))
     """Those with a fault come first."""
     more_statuses: tuple[ContainerStatus, ...] = attrs.field(default=(), validator=at_most(MAX_STATUSES))
-    """Gate for format 13: 0.8.0 refuses a report with more ``statuses``."""
+    """Those for which ``statuses`` has no room."""
     omitted: int = 0
     """The number of containers whose statuses do not fit into the report."""
 
@@ -205,7 +205,8 @@ class EngineReport:
 def problem_lines(statuses: Iterable[ContainerStatus], *, are_errors: bool) -> list[str]:
     """The errors or the warnings of containers, for the agent's log.
 
-    Gate for format 13: a report repeats them in ``errors`` and ``warnings``, because 0.8.0 shows only these.
+    A report repeats them in ``errors`` and ``warnings``, because the control plane ignores the statuses of a machine
+    whose containers may not join the mesh.
     """
     problems = ((status.name, problem) for status in statuses for problem in status.problems)
     return [f"{name}: {each.text}"[:MAX_PROBLEM_LENGTH] for name, each in problems if each.is_error == are_errors]

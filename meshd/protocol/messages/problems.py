@@ -31,10 +31,7 @@ SUBJECTS: Final = {
     ProblemKind.EXPIRING_LIST: "a revocation list that needs renewal",
     ProblemKind.EXPIRED_LIST: "an expired revocation list",
 }
-"""What a report shows in the place of a resource, for the kinds that are not about the configuration.
-
-Gate for format 13: 0.8.0 finds an unknown kind by its subject, so ``MISSING_KEYS`` has that of ``NEEDED_SERVICE``.
-"""
+"""What a report shows in the place of a resource, for the kinds that are not about the configuration."""
 
 CALLER_KINDS: Final = (ProblemKind.REFUSED_CALLER, ProblemKind.DENIED_CALLER)
 """These have their own report, whose resources are the addresses or identities of callers."""
@@ -73,7 +70,6 @@ NEVER_LISTENED = "no program has listened at its exposed ports"
 HEALTH_PENDING = "its health check has not succeeded yet"
 STOPPING = "it is stopping"
 PAUSED = "it is paused"
-"""Gate for format 13: 0.8.0 recognizes a stopped container by these two texts, so they must not change."""
 PREVIOUS_CODE_ACTIVE = "; the previous code remains active"
 
 OPEN_APPLICATION_HEADER = b"meshd-open-application"
@@ -88,7 +84,4 @@ def application_fault(kind: str, problem: str) -> ApplicationFault | None:
     """Return the kind of an application's problem; None if it has no problem."""
     if not problem:
         return None
-    # Gate for format 13: 0.8.0 reports a stopped or paused container as "unhealthy".
-    if problem in (STOPPING, PAUSED):
-        return ApplicationFault.STOPPED
     return known_kind(ApplicationFault, kind) or ApplicationFault.UNHEALTHY

@@ -202,7 +202,7 @@ def test_a_port_on_loopback_is_no_port_of_the_service(tmp_path):
         ({OWNER: "db now", ORIGINAL_SOURCE_LABEL: "true"}, False),
         ({OWNER: "db now user=65523"}, False),
     ],
-    ids=["as 0.8.0 starts it", "another user", "without TPROXY"],
+    ids=["as the agent starts it", "another user", "without TPROXY"],
 )
 async def test_a_running_sidecar_is_replaced_unless_it_fits_the_rules(labels, is_adopted, monkeypatch):
     monkeypatch.setattr("meshd.capture.docker.proxies.bind_sidecar_ports", lambda *_: [])

@@ -59,8 +59,3 @@ def test_a_restart_keeps_each_crash_once_and_a_new_container_has_none():
         instance = follow_instance(instance, read("restarted", PROXY, restarts=2, crashes=crashes), 130)
     assert [crash.reason for crash in instance.crashes] == ["exit code 1", "exit code 137 (out of memory)"]
     assert not follow_instance(instance, read("running", PROXY, created=140), 150).crashes
-
-
-def test_an_agent_of_the_last_release_reports_only_the_last_crash():
-    assert [crash.at for crash in read("failed", created=0, finished=110, exit_code=1).crashes] == [110]
-    assert not read("stopped", created=0, finished=110, exit_code=143, restarts=1).crashes

@@ -73,11 +73,6 @@ def test_the_deepest_cause_names_the_fault_of_a_link() -> None:
     assert link_fault_of(OSError()) is None
 
 
-@pytest.mark.parametrize("text", ["it is stopping", "it is paused"])
-def test_format_13_reports_a_stopped_container_by_its_text(text: str) -> None:
-    assert Registration(problem=text, problem_kind="unhealthy").fault is ApplicationFault.STOPPED
-
-
 @pytest.mark.slow
 def test_no_other_module_compares_with_a_fixed_text() -> None:
     names = [name for name, value in vars(problems).items() if name.isupper() and isinstance(value, str)]

@@ -12,9 +12,10 @@ from meshd.control.health.verdict import merge_health
 from meshd.control.instances.instance import State
 from meshd.control.registry.status import NodeKey
 from meshd.control.sources.sidecars.workloads import Workload
+from meshd.protocol.messages.docker import ContainerCrash
 from meshd.protocol.messages.graph import Starts
 from meshd.protocol.messages.health import ERROR, INCIDENTS, WARNING, HealthResponse, Line
-from meshd.protocol.messages.problems import NEVER_LISTENED, PAUSED, STOPPING
+from meshd.protocol.messages.problems import NEVER_LISTENED
 from meshd.protocol.messages.proxy import START_PERIOD, Registration
 from tests.control.health.incidents.cluster import DB, NO_IMAGE, NO_NODE, Cluster
 
@@ -109,7 +110,8 @@ async def test_a_standby_pod_need_not_be_ready(mock_clock):
 async def test_the_growing_backoff_of_a_container_is_one_crash_loop(mock_clock):
     db = Cluster(mock_clock)
     for restarts, pause in enumerate((5, 10, 25, 50, 60, 60), start=2):
-        db.set_container("restarting", exit_code=3, restarts=restarts, finished=int(db.time()))
+        crashes = (ContainerCrash(db.time(), 3),)
+        db.set_container("restarting", exit_code=3, restarts=restarts, finished=int(db.time()), crashes=crashes)
         db.wait(pause)
         db.containers = [attrs.evolve(db.containers[0], is_running=True)]
         node = db.register(is_container=True)
@@ -137,7 +139,8 @@ async def test_a_container_that_crashes_only_while_it_starts(mock_clock):
     db = Cluster(mock_clock)
     db.set_container("restarting", exit_code=1, restarts=2)
     db.wait(10)
-    db.set_container("restarting", exit_code=1, restarts=4, finished=int(db.time()), is_running=True)
+    crashes = (ContainerCrash(db.time(), 1),)
+    db.set_container("restarting", exit_code=1, restarts=4, finished=int(db.time()), crashes=crashes, is_running=True)
     db.register(is_container=True)
     db.wait(60)
     assert not db.changes
@@ -177,8 +180,6 @@ async def test_containers_without_a_fault(mock_clock, condition):
     [
         ("its health check fails", "unhealthy", True),
         ("other words", "stopped", False),
-        (STOPPING, "unhealthy", False),
-        (PAUSED, "unhealthy", False),
         (NEVER_LISTENED, "never_listened", False),
     ],
 )
