@@ -44,7 +44,7 @@ from meshd.protocol.snapshot.envoy import (
     ListenerCondition,
     RouteCondition,
 )
-from meshd.protocol.snapshot.formats import FEATURES
+from meshd.protocol.snapshot.formats import GATES
 from meshd.protocol.snapshot.listener import (
     DownstreamTls,
     FilterChain,
@@ -123,7 +123,7 @@ RELEASED_PROTECTIONS = """
     Source.request_principals StringMatch.decoded TokenRule.keys_cluster TokenRule.refresh TokenRule.required
     UpstreamTls.cipher_suites UpstreamTls.ecdh_curves UpstreamTls.revocations UpstreamTls.validation
 """
-PROTECTING = {*RELEASED_PROTECTIONS.split(), *(part for each in FEATURES if each.protects for part in each.covers)}
+PROTECTING = {*RELEASED_PROTECTIONS.split(), *(part for each in GATES if each.protects for part in each.covers)}
 MAX_PLACES = 16
 """The objects of a class that the search tries before it gives up."""
 

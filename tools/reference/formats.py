@@ -1,11 +1,11 @@
-"""Writes docs/reference/formats.md from the features of the snapshot."""
+"""Writes docs/reference/formats.md from the gates of the snapshot."""
 
 from __future__ import annotations
 
 from typing import get_args
 
 from meshd.protocol.snapshot.filters import FilterSpec
-from meshd.protocol.snapshot.formats import FEATURES, FIRST_FORMAT, FIRST_RELEASE, FORMAT, Feature
+from meshd.protocol.snapshot.formats import FIRST_FORMAT, FIRST_RELEASE, FORMAT, GATES, Gate
 
 HEAD = f"""# Settings that need a newer proxy
 
@@ -24,21 +24,21 @@ If its configuration has a setting of a newer format, the proxy does one of thes
 SUBSTITUTED = {kind.__name__ for kind in get_args(FilterSpec) if hasattr(kind, "substitute")}
 
 
-def _effect(feature: Feature) -> str:
-    if not feature.protects:
+def _effect(gate: Gate) -> str:
+    if not gate.protects:
         return "works without it"
-    return "refuses the requests" if SUBSTITUTED.issuperset(feature.covers) else "accepts no changes"
+    return "refuses the requests" if SUBSTITUTED.issuperset(gate.covers) else "accepts no changes"
 
 
-def _is_for_proxies(feature: Feature) -> bool:
+def _is_for_proxies(gate: Gate) -> bool:
     """Only control planes read a registration."""
-    return bool(feature.name) and not all(part.startswith("Registration.") for part in feature.covers)
+    return bool(gate.name) and not all(part.startswith("Registration.") for part in gate.covers)
 
 
 def page() -> str:
     """The text of the page."""
-    features = sorted(filter(_is_for_proxies, FEATURES), key=lambda feature: feature.name.lower())
-    if not features:
+    gates = sorted(filter(_is_for_proxies, GATES), key=lambda gate: gate.name.lower())
+    if not gates:
         return f"{HEAD}\nThis version has no such setting.\n"
-    rows = "".join(f"| {feature.name} | {_effect(feature)} |\n" for feature in features)
+    rows = "".join(f"| {gate.name} | {_effect(gate)} |\n" for gate in gates)
     return f"{HEAD}\n## Settings\n\n| setting | an older proxy |\n|---|---|\n{rows}"

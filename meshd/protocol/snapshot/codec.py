@@ -25,7 +25,7 @@ from functools import cache
 import attrs
 
 from meshd.errors import ConfigError
-from meshd.protocol.snapshot.formats import FEATURES, Feature, features_by_part
+from meshd.protocol.snapshot.formats import GATES, Gate, gates_by_part
 from meshd.text import parse_json
 
 Json: typing.TypeAlias = "bool | int | float | str | list[Json] | dict[str, Json] | None"
@@ -65,20 +65,18 @@ class Codec:
 class Codecs:
     """The codecs of all types that were used so far; each encoder or decoder has one ``Codecs``."""
 
-    def __init__(
-        self, reader: int | None = None, *, lenient: bool = False, features: tuple[Feature, ...] = FEATURES
-    ) -> None:
+    def __init__(self, reader: int | None = None, *, lenient: bool = False, gates: tuple[Gate, ...] = GATES) -> None:
         """Create an empty collection.
 
         Args:
             reader: The format that the reading process knows. None for data that this release reads itself,
                 and for people: everything, without marks.
             lenient: Ignore all unknown fields, marked or not, and accept an integer for a float.
-            features: The features that the last release lacks.
+            gates: The features that the last release lacks.
         """
         self.reader = reader
         self.lenient = lenient
-        self._features = features_by_part(features)
+        self._gates = gates_by_part(gates)
         self._known: dict[typing.Any, Codec] = {}
         self._omitted: set[str] = set()
 
@@ -94,27 +92,27 @@ class Codecs:
 
     def wire_name(self, part: str) -> str:
         """The name of a part in the written data."""
-        feature = self._features.get(part)
+        gate = self._gates.get(part)
         name = part.rpartition(".")[2]
-        return name if feature is None or feature.protects or self.reader is None else name + OPTIONAL_MARK
+        return name if gate is None or gate.protects or self.reader is None else name + OPTIONAL_MARK
 
-    def unknown_feature(self, part: str) -> Feature | None:
-        """The feature to which a part belongs, if the reader does not know it."""
-        feature = self._features.get(part)
-        return feature if feature is not None and self.reader is not None and feature.since > self.reader else None
+    def unknown_gate(self, part: str) -> Gate | None:
+        """The gate that covers a part, if the reader does not know it."""
+        gate = self._gates.get(part)
+        return gate if gate is not None and self.reader is not None and gate.since > self.reader else None
 
-    def leave_out(self, feature: Feature) -> None:
+    def leave_out(self, gate: Gate) -> None:
         """Continue without a feature that the configuration uses.
 
         Raises:
             ConfigError: the feature protects something, so it must not be left out.
         """
-        if feature.protects:
+        if gate.protects:
             raise ConfigError(
-                f"the new configuration needs {feature.name}, which this release of the proxy does not support; upgrade the proxy"
+                f"the new configuration needs {gate.name}, which this release of the proxy does not support; upgrade the proxy"
             )
-        if feature.name:
-            self.note(feature.name)
+        if gate.name:
+            self.note(gate.name)
 
     def of(self, kind: typing.Any) -> Codec:
         """The codec of ``kind``: a primitive, an enum, an attrs class, a tuple, a mapping, an optional or a union.
@@ -202,15 +200,13 @@ _PRIMITIVES: typing.Final = {
 def _enum(kind: type[Enum], codecs: Codecs) -> Codec:
     members = {member.value: member for member in kind}
     parts = {member: f"{kind.__name__}.{member.name}" for member in kind}
-    unknown_features = {
-        member: feature for member, part in parts.items() if (feature := codecs.unknown_feature(part)) is not None
-    }
+    unknown_gates = {member: gate for member, part in parts.items() if (gate := codecs.unknown_gate(part)) is not None}
     marked = {member for member, part in parts.items() if codecs.wire_name(part).endswith(OPTIONAL_MARK)}
 
     def write(value: typing.Any) -> Json:
         member = kind(value)
-        if member in unknown_features:
-            codecs.leave_out(unknown_features[member])
+        if member in unknown_gates:
+            codecs.leave_out(unknown_gates[member])
             raise OmittedValue(member.name)
         return f"{member.value}{OPTIONAL_MARK}" if member in marked else typing.cast("Json", member.value)
 
@@ -298,17 +294,17 @@ def _tagged_union(members: list[type], codecs: Codecs) -> Codec:
     # The codec of a member is created with its first value, because most snapshots have few kinds of filters.
     by_name = {member.__name__: member for member in members}
     wire_names = {name: codecs.wire_name(name) for name in by_name}
-    unknown_features = {name: feature for name in by_name if (feature := codecs.unknown_feature(name)) is not None}
+    unknown_gates = {name: gate for name in by_name if (gate := codecs.unknown_gate(name)) is not None}
 
     def write(value: typing.Any) -> Json:
         name = type(value).__name__
-        if name in unknown_features:
-            feature, substitute = unknown_features[name], getattr(value, "substitute", None)
+        if name in unknown_gates:
+            gate, substitute = unknown_gates[name], getattr(value, "substitute", None)
             if substitute is not None:
                 # It refuses the requests, so the reader need not keep its old configuration, which may be open.
-                codecs.note(feature.name)
+                codecs.note(gate.name)
                 return write(substitute)
-            codecs.leave_out(feature)
+            codecs.leave_out(gate)
             raise OmittedValue(name)
         fields = codecs.of(by_name[name]).write(value)
         assert isinstance(fields, dict)
@@ -381,18 +377,17 @@ Fields = list[tuple[str, str, Codec, typing.Any]]
 def _record_writer(kind: type, fields: Fields, codecs: Codecs) -> Write:
     parts = [f"{kind.__name__}.{key}" for _, key, _, _ in fields]
     planned = [
-        (*field, codecs.wire_name(part), codecs.unknown_feature(part))
-        for field, part in zip(fields, parts, strict=True)
+        (*field, codecs.wire_name(part), codecs.unknown_gate(part)) for field, part in zip(fields, parts, strict=True)
     ]
 
     def write(value: typing.Any) -> Json:
         written: dict[str, Json] = {}
-        for name, _, codec, default, wire_name, unknown_feature in planned:
+        for name, _, codec, default, wire_name, unknown_gate in planned:
             each = getattr(value, name)
             if each is default or each == default:
                 continue
-            if unknown_feature is not None:
-                codecs.leave_out(unknown_feature)
+            if unknown_gate is not None:
+                codecs.leave_out(unknown_gate)
                 continue
             try:
                 written[wire_name] = codec.write(each)

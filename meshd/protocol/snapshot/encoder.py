@@ -26,7 +26,7 @@ from meshd.protocol.snapshot.codec import Codecs, OmittedValue
 from meshd.protocol.snapshot.decoder import BRANCHES, MANIFEST, Encoded
 from meshd.protocol.snapshot.diff import MAX_REPLACEMENTS, find_replacements
 from meshd.protocol.snapshot.filters import Quotas, RateLimits
-from meshd.protocol.snapshot.formats import FEATURES, FIRST_FORMAT, FORMAT, Feature, unsupported_release
+from meshd.protocol.snapshot.formats import FIRST_FORMAT, FORMAT, GATES, Gate, unsupported_release
 from meshd.protocol.snapshot.limits import Allowance
 from meshd.protocol.snapshot.listener import FilterChain, Listener
 from meshd.protocol.snapshot.merkle import Limits, Names, Node, canonical, digest, write_digests
@@ -82,9 +82,9 @@ class EncodeMemo:
 
     # An entry of a written leaf keeps its object, so that the id stays unique. Leaves and halves have two generations:
     # those used since the last turn, and those before it.
-    def __init__(self, features: tuple[Feature, ...] = FEATURES) -> None:
-        self._features = features
-        self._codecs: dict[int, Codecs] = {FORMAT: _CURRENT_CODECS} if features is FEATURES else {}
+    def __init__(self, gates: tuple[Gate, ...] = GATES) -> None:
+        self._gates = gates
+        self._codecs: dict[int, Codecs] = {FORMAT: _CURRENT_CODECS} if gates is GATES else {}
         self._now: dict[tuple[int, str, str, int], Leaf] = {}
         self._before: dict[tuple[int, str, str, int], Leaf] = {}
         self._last_now: dict[Hashable, Any] = {}
@@ -112,7 +112,7 @@ class EncodeMemo:
         if reader < FIRST_FORMAT:
             raise ConfigError(unsupported_release("the proxy"))
         if reader not in self._codecs:
-            self._codecs[reader] = Codecs(reader, features=self._features)
+            self._codecs[reader] = Codecs(reader, gates=self._gates)
         return self._codecs[reader]
 
     def leaf(self, place: tuple[int, str, str], key: object, make: Callable[[], Leaf]) -> Leaf:
@@ -418,10 +418,10 @@ def _write_branch(
     memo: EncodeMemo, reader: int, kind: str, collection: tuple[Any, ...], before: _Branch | None
 ) -> _Branch:
     codecs, old_leaves = memo.codecs(reader), before.leaves if before is not None else {}
-    if (feature := codecs.unknown_feature(f"Snapshot.{kind}")) is not None:
+    if (gate := codecs.unknown_gate(f"Snapshot.{kind}")) is not None:
         if collection:
-            codecs.leave_out(feature)
-        return _Branch(collection, kind, {}, {}, {feature.name} - {""} if collection else (), None)
+            codecs.leave_out(gate)
+        return _Branch(collection, kind, {}, {}, {gate.name} - {""} if collection else (), None)
     if before is not None and (pairs := find_replacements(before.collection, collection)) is not None:
         if not pairs:
             return before if before.collection is collection else attrs.evolve(before, collection=collection)

@@ -1,9 +1,9 @@
-"""The versions of the snapshot format, and the features that the last release lacks. Pure values.
+"""The versions of the snapshot format, and a gate for each feature that the last release lacks. Pure values.
 
 A proxy names the format that it reads, and gets only what this format has. So each addition to the snapshot needs one
-line in ``FEATURES``, such as::
+line in ``GATES``, such as::
 
-    Feature("quotas", 14, "Quota", protects=True),
+    Gate("quotas", 14, "Quota", protects=True),
 
 * The first text is the name for people: "this proxy does not know consistent hashing". With an empty name, nothing is
   reported; this is for data that every proxy gets without a setting.
@@ -18,7 +18,7 @@ line in ``FEATURES``, such as::
 * A new class of a union that protects may have the property ``substitute``: a released value that refuses the requests.
   Proxies of the last release get this value, and so they still accept changes.
 
-After each release, ``FEATURES`` is emptied, and ``FIRST_FORMAT`` and ``FIRST_RELEASE`` name that release.
+After each release, ``GATES`` is emptied, and ``FIRST_FORMAT`` and ``FIRST_RELEASE`` name that release.
 
 A new field needs a default value. No released field may be removed or change its type or default, because saved
 snapshots have it. ``tests/protocol/snapshot/test_formats.py`` compares the snapshot with the released format and
@@ -48,8 +48,8 @@ UPGRADE_HINT: Final = f"upgrade it to {FIRST_RELEASE} or later"
 
 
 @attrs.frozen(init=False)
-class Feature:
-    """A new feature. ``covers``: its parts, named as in the docstring of this module."""
+class Gate:
+    """Keeps a new feature from older readers. ``covers``: its parts, named as in the docstring of this module."""
 
     name: str
     since: int
@@ -60,21 +60,19 @@ class Feature:
         self.__attrs_init__(name, since, covers, protects)
 
 
-FEATURES: Final[tuple[Feature, ...]] = (
-    Feature("the default that refuses plaintext from other machines", 14, "FilterChain.local_only", protects=False),
-    Feature(
-        "other spellings of denied paths", 14, "Operation.all_spellings", "Operation.confines_paths", protects=False
-    ),
-    Feature("passwords on other routes of a service", 14, "RoutePasswords", protects=False),
-    Feature("the removal of a password from other paths", 14, "CredentialRemoval", protects=False),
-    Feature("redirects to HTTPS before a login page", 14, "HttpsRedirect", protects=False),
-    Feature("the caller's identity at a port for HTTP or TCP", 14, "FilterChain.sets_caller", protects=False),
-    Feature("closed sites at localhost", 14, "LocalSites", protects=False),
+GATES: Final[tuple[Gate, ...]] = (
+    Gate("the default that refuses plaintext from other machines", 14, "FilterChain.local_only", protects=False),
+    Gate("other spellings of denied paths", 14, "Operation.all_spellings", "Operation.confines_paths", protects=False),
+    Gate("passwords on other routes of a service", 14, "RoutePasswords", protects=False),
+    Gate("the removal of a password from other paths", 14, "CredentialRemoval", protects=False),
+    Gate("redirects to HTTPS before a login page", 14, "HttpsRedirect", protects=False),
+    Gate("the caller's identity at a port for HTTP or TCP", 14, "FilterChain.sets_caller", protects=False),
+    Gate("closed sites at localhost", 14, "LocalSites", protects=False),
     # `meshd intercept` itself reports the sidecars of its service that lack this.
-    Feature("", 14, "ProcessSettings.intercepts", protects=False),
+    Gate("", 14, "ProcessSettings.intercepts", protects=False),
     # A control plane that ignored it would send callers to the private address of the sidecar.
-    Feature("tunnels", 14, "Registration.tunnel", protects=True),
-    Feature(
+    Gate("tunnels", 14, "Registration.tunnel", protects=True),
+    Gate(
         "tunnels",
         14,
         "Snapshot.tunnels",
@@ -86,9 +84,9 @@ FEATURES: Final[tuple[Feature, ...]] = (
 )
 
 
-def features_by_part(features: Iterable[Feature]) -> Mapping[str, Feature]:
-    """The feature of each new part."""
-    return {part: feature for feature in features for part in feature.covers}
+def gates_by_part(gates: Iterable[Gate]) -> Mapping[str, Gate]:
+    """The gate of each new part."""
+    return {part: gate for gate in gates for part in gate.covers}
 
 
 def is_too_old(release: str) -> bool:

@@ -12,7 +12,7 @@ import trio.testing
 
 from meshd.control.ca.bans import IDENTITY, Ban
 from meshd.protocol.snapshot.decoder import decode
-from meshd.protocol.snapshot.formats import FIRST_FORMAT, FORMAT, Feature
+from meshd.protocol.snapshot.formats import FIRST_FORMAT, FORMAT, Gate
 from meshd.protocol.snapshot.merkle import canonical
 from meshd.protocol.snapshot.root import Snapshot
 from tests.support.mesh.control import LOCAL_SECRET, RunningControl, snapshot
@@ -27,8 +27,8 @@ from tests.support.mesh.control_client import (
 
 NEXT_FORMAT = FORMAT + 1
 NEW = (
-    Feature("subsets", NEXT_FORMAT, "Cluster.subset", protects=False),
-    Feature("quotas", NEXT_FORMAT, "ConnectionLimits.max_requests", protects=True),
+    Gate("subsets", NEXT_FORMAT, "Cluster.subset", protects=False),
+    Gate("quotas", NEXT_FORMAT, "ConnectionLimits.max_requests", protects=True),
 )
 
 
@@ -47,7 +47,7 @@ def with_quota(mark: str) -> Snapshot:
 async def control(tmp_path: Path, nursery: trio.Nursery, monkeypatch) -> RunningControl:
     """A control plane of an invented next format."""
     monkeypatch.setattr("meshd.protocol.messages.proxy.FORMAT", NEXT_FORMAT)
-    control = await start_control(tmp_path, nursery, features=NEW)
+    control = await start_control(tmp_path, nursery, gates=NEW)
     control.publish(reviews=with_subset("one"))
     return control
 

@@ -14,7 +14,7 @@ from meshd.errors import ConfigError
 from meshd.protocol.snapshot.cluster import Cluster, Endpoint, EndpointGroup
 from meshd.protocol.snapshot.decoder import DecodeMemo, Encoded, decode, missing_digests, split_response
 from meshd.protocol.snapshot.encoder import EncodeMemo, Leaf, encode
-from meshd.protocol.snapshot.formats import FIRST_FORMAT, FORMAT, Feature
+from meshd.protocol.snapshot.formats import FIRST_FORMAT, FORMAT, Gate
 from meshd.protocol.snapshot.merkle import FANOUT, Limits, canonical, digest
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import (
@@ -298,7 +298,7 @@ def test_an_older_reader_gets_what_it_knows() -> None:
     snapshot = Snapshot(
         clusters=(Cluster("a"), Cluster("b", subset="v1")), endpoints=(EndpointGroup("a", (Endpoint("h", 1, 7),)),)
     )
-    memo = EncodeMemo((Feature("subsets", NEXT_FORMAT, "Cluster.subset", protects=False),))
+    memo = EncodeMemo((Gate("subsets", NEXT_FORMAT, "Cluster.subset", protects=False),))
     old = encode(snapshot, memo, reader=FIRST_FORMAT)
     assert old.left_out == ("subsets",)
     assert encode(snapshot, memo, reader=FIRST_FORMAT).left_out == ("subsets",), "also when it was written before"
@@ -310,14 +310,14 @@ def test_an_older_reader_gets_what_it_knows() -> None:
 
 
 def test_what_an_older_reader_lacks_and_protects_is_an_error() -> None:
-    memo = EncodeMemo((Feature("subsets", NEXT_FORMAT, "Cluster.subset", protects=True),))
+    memo = EncodeMemo((Gate("subsets", NEXT_FORMAT, "Cluster.subset", protects=True),))
     assert encode(wide(1), memo, reader=FIRST_FORMAT) == encode(wide(1))
     with pytest.raises(ConfigError, match="needs subsets, which this release of the proxy does not support"):
         encode(Snapshot(clusters=(Cluster("b", subset="v1"),)), memo, reader=FIRST_FORMAT)
 
 
 def test_a_whole_collection_that_an_older_reader_lacks() -> None:
-    memo = EncodeMemo((Feature("groups", NEXT_FORMAT, "Snapshot.endpoints", protects=False),))
+    memo = EncodeMemo((Gate("groups", NEXT_FORMAT, "Snapshot.endpoints", protects=False),))
     old, new = encode(wide(1), memo, reader=FIRST_FORMAT), encode(wide(1), memo, NEXT_FORMAT)
     assert (old.left_out, read(old).endpoints) == (("groups",), ())
     assert read(new).endpoints == wide(1).endpoints

@@ -11,7 +11,7 @@ import pytest
 
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.codec import Codecs
-from meshd.protocol.snapshot.formats import FEATURES, FIRST_FORMAT, FORMAT, Feature, features_by_part
+from meshd.protocol.snapshot.formats import FIRST_FORMAT, FORMAT, GATES, Gate, gates_by_part
 from tests.protocol.snapshot.schema import operators, schema
 
 RECORDS = {int(path.stem): path for path in (Path(__file__).parent / "formats").glob("*.txt")}
@@ -36,15 +36,15 @@ def released(number: int = FIRST_FORMAT) -> dict[str, str]:
 
 @pytest.mark.parametrize("number", sorted({FIRST_FORMAT, *RECORDS}))
 def test_a_proxy_of_a_frozen_format_gets_exactly_what_that_format_has(number: int) -> None:
-    features = features_by_part(feature for feature in FEATURES if feature.since > number)
-    known, now = released(number), schema(lambda part: part not in features)
+    gates = gates_by_part(gate for gate in GATES if gate.since > number)
+    known, now = released(number), schema(lambda part: part not in gates)
     new = sorted(now.keys() - known.keys())
     assert new == [], (
-        f"write a line for each into FEATURES of meshd/protocol/snapshot/formats.py, with a format above {number}"
+        f"write a line for each into GATES of meshd/protocol/snapshot/formats.py, with a format above {number}"
     )
     changed = {part: (known[part], now[part]) for part in now.keys() & known.keys() if known[part] != now[part]}
     assert changed == {}, (
-        "released proxies read these otherwise. A class that a union has gained is a line of FEATURES; "
+        "released proxies read these otherwise. A class that a union has gained is a line of GATES; "
         "anything else stays as it was, with something new beside it"
     )
     removed = {part for part in known.keys() - now.keys() if not part.startswith("%")}
@@ -53,38 +53,34 @@ def test_a_proxy_of_a_frozen_format_gets_exactly_what_that_format_has(number: in
 
 def test_logs_and_headers_have_the_operators_of_the_last_release() -> None:
     known = {part: use for part, use in released().items() if part.startswith("%")}
-    assert operators() == known, "released proxies reject a new operator, so its format needs a field in FEATURES"
+    assert operators() == known, "released proxies reject a new operator, so its format needs a field in GATES"
 
 
 @pytest.mark.slow
-def test_features_are_of_a_format_and_name_what_there_is() -> None:
-    assert {feature.since for feature in FEATURES} <= set(range(FIRST_FORMAT + 1, FORMAT + 1))
+def test_gates_are_of_a_format_and_name_what_there_is() -> None:
+    assert {gate.since for gate in GATES} <= set(range(FIRST_FORMAT + 1, FORMAT + 1))
     names = {part.partition(".")[0] for part in schema()}
-    unknown = [part for part in features_by_part(FEATURES) if part not in schema() and part not in names]
+    unknown = [part for part in gates_by_part(GATES) if part not in schema() and part not in names]
     assert unknown == [], "no field, class, member or branch of the snapshot has this name"
-    assert len(features_by_part(FEATURES)) == sum(len(feature.covers) for feature in FEATURES), "a part came once"
+    assert len(gates_by_part(GATES)) == sum(len(gate.covers) for gate in GATES), "a part came once"
 
 
 def test_what_decides_who_gets_through_protects() -> None:
     lax = [
-        part
-        for part, feature in features_by_part(FEATURES).items()
-        if part.partition(".")[0] in GUARDS and not feature.protects
+        part for part, gate in gates_by_part(GATES).items() if part.partition(".")[0] in GUARDS and not gate.protects
     ]
     assert set(lax) == STRICTER_DEFAULTS
 
 
 def test_only_a_registration_is_written_for_its_reader() -> None:
     others = {"CertificateRequest", "PollStatus", "PartsRequest"}
-    assert [part for part in features_by_part(FEATURES) if part.partition(".")[0] in others] == [], "say it in a header"
+    assert [part for part in gates_by_part(GATES) if part.partition(".")[0] in others] == [], "say it in a header"
 
 
-def test_what_a_feature_covers_can_be_left_out() -> None:
+def test_what_a_gate_covers_can_be_left_out() -> None:
     parts = schema()
     needed = [
-        part
-        for part in features_by_part(FEATURES)
-        if "." in part and part in parts and _is_needed_field(part, parts[part])
+        part for part in gates_by_part(GATES) if "." in part and part in parts and _is_needed_field(part, parts[part])
     ]
     assert needed == [], "a new field needs a default"
 
@@ -128,10 +124,10 @@ class Whole:
 
 
 NEW = (
-    Feature("fancy things", 2, "Fancy", "Whole.hashing", protects=False),
-    Feature("blue", 2, "Colour.BLUE", protects=False),
-    Feature("quotas", 2, "Whole.quota", protects=True),
-    Feature("guards", 2, "Guard", protects=True),
+    Gate("fancy things", 2, "Fancy", "Whole.hashing", protects=False),
+    Gate("blue", 2, "Colour.BLUE", protects=False),
+    Gate("quotas", 2, "Whole.quota", protects=True),
+    Gate("guards", 2, "Guard", protects=True),
 )
 
 FULL = Whole(
@@ -140,7 +136,7 @@ FULL = Whole(
 
 
 def test_what_a_reader_lacks_is_left_out_and_told() -> None:
-    codecs = Codecs(1, features=NEW)
+    codecs = Codecs(1, gates=NEW)
     assert codecs.of(Whole).write(FULL) == {
         "name": "n",
         "colours": ["red"],
@@ -159,11 +155,11 @@ def test_what_protects_is_not_left_out(value: Whole, what: str) -> None:
     with pytest.raises(
         ConfigError, match=f"the new configuration needs {what}, which this release of the proxy does not support"
     ):
-        Codecs(1, features=NEW).of(Whole).write(value)
+        Codecs(1, gates=NEW).of(Whole).write(value)
 
 
 def test_a_reader_that_knows_it_gets_it_marked_if_it_could_do_without() -> None:
-    codecs = Codecs(2, features=NEW)
+    codecs = Codecs(2, gates=NEW)
     value = attrs.evolve(FULL, quota=3)
     plain: Any = codecs.of(Whole).write(value)
     assert plain["quota"] == 3
@@ -172,7 +168,7 @@ def test_a_reader_that_knows_it_gets_it_marked_if_it_could_do_without() -> None:
     assert plain["sides"][1] == {"type": "Fancy?", "many": [2]}
     assert codecs.of(Whole).read(plain, "$") == value
     assert codecs.take_omitted() == ()
-    assert "?" not in str(Codecs(features=NEW).of(Whole).write(value)), "people see no marks"
+    assert "?" not in str(Codecs(gates=NEW).of(Whole).write(value)), "people see no marks"
 
 
 def test_a_release_leaves_aside_what_it_does_not_know_and_may_do_without() -> None:

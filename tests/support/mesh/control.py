@@ -129,7 +129,7 @@ class RunningControl:
         self.operators = OperatorStore(self.state / "operators", self.clock)
         self.audit = AuditLog(self.state / "audit.log", self.clock)
         self.issuer = Issuer(self.authority, self.tokens, self.audit, local_secret=LOCAL_SECRET)
-        memo = EncodeMemo(get("features", ()))  # type: ignore[arg-type]
+        memo = EncodeMemo(get("gates", ()))  # type: ignore[arg-type]
 
         def write_for(own: SnapshotHalf, shared: SnapshotHalf | None, scope: ProxyAttributes) -> Joined:
             return join(own, shared, memo, scope.reads)
