@@ -47,6 +47,15 @@ def test_the_state_and_its_reason(condition, proxy, fields, state, reason):
     assert (instance.errors == ("typo",)) == instance.text.endswith("typo") == (ERROR in fields.get("problems", ()))
 
 
+@pytest.mark.parametrize("proxy", [PROXY, None], ids=["registered", "unregistered"])
+def test_a_container_in_a_crash_loop_has_failed_while_it_is_down(proxy):
+    down = read("restarting", proxy, restarts=3, exit_code=1, is_running=False)
+    assert (down.state, down.is_in_crash_loop) == (State.FAILED, True)
+    assert down.reason == "it has had 3 restarts, and last exited with code 1"
+    up = read("restarting", proxy, restarts=3, exit_code=1, is_running=True)
+    assert (up.state is State.FAILED, up.is_in_crash_loop) == (False, True)
+
+
 def test_a_stopped_container_keeps_its_build():
     build = read("stopped", build_labels=((BUILD, "abc"), (BUILD_TAG, "7"), ("version", "v2"))).build
     assert (build.key, build.tag) == (("v2", "abc"), "7")
