@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import json
 import time
+from urllib.parse import quote
 
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
 from meshd.masking import (
+    MAX_URL_DEPTH,
     is_secret_name,
     mask_data,
     mask_file,
@@ -120,6 +122,24 @@ def test_names_that_only_look_secret(name: str) -> None:
 )
 def test_a_url_loses_only_its_secrets(url: str, shown: str) -> None:
     assert mask_header(":path", url) == shown
+
+
+def nested_url(url: str, depth: int) -> str:
+    for _ in range(depth):
+        url = f"/a?next={quote(url, safe='')}"
+    return url
+
+
+@pytest.mark.parametrize("depth", range(1, MAX_URL_DEPTH + 3))
+@pytest.mark.parametrize("url", ["/b?token=hush", "redis://ann:hush@db"])
+def test_a_secret_in_a_nested_url_is_masked_at_any_depth(url: str, depth: int) -> None:
+    assert mask_url(nested_url(url, depth)) == "/a?next=***"
+
+
+def test_a_url_without_secrets_is_masked_only_beyond_the_deepest_level() -> None:
+    deepest = nested_url("/b?page=2", MAX_URL_DEPTH)
+    assert mask_url(deepest) == deepest
+    assert mask_url(nested_url(deepest, 1)) == "/a?next=***"
 
 
 @pytest.mark.parametrize("value", ["west", "%REQ(authorization)%", "max-age=31536000; includeSubDomains", "v1.2.3-rc1"])

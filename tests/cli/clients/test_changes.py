@@ -46,6 +46,8 @@ def response(status, code=""):
         (response(400, "uncertain"), True),
         (response(403), False),
         (response(500), True),
+        # A load balancer sends no code, and may have passed the request on.
+        (response(503), True),
         (response(503, "not_ready"), False),
         (response(503, "not_agreed"), True),
         (response(504), True),
