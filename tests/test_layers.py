@@ -22,13 +22,13 @@ PACKAGE = Path(__file__).parents[1] / "meshd"
 
 # A package imports only those before it.
 ORDER = [
-    "errors", "text", "unknown", "pem", "htpasswd", "masking", "units", "streams", "durations", "reloader", "caches", "grouping", "optional", "incremental",
+    "errors", "features", "text", "unknown", "pem", "htpasswd", "masking", "units", "streams", "durations", "reloader", "caches", "grouping", "optional", "incremental",
     "internals", "disk",
     "net", "children", "protocol", "request", "certs", "telemetry", "policy", "config", "agent", "capture", "proxy", "envoy", "control",
     "analysis", "app", "testing", "cli",
 ]  # fmt: skip
 # What a part may import besides itself and the modules of EVERYWHERE. A module belongs to the longest name that fits.
-EVERYWHERE = "errors text unknown pem htpasswd masking units streams durations reloader caches grouping children optional incremental internals disk"
+EVERYWHERE = "errors features text unknown pem htpasswd masking units streams durations reloader caches grouping children optional incremental internals disk"
 PROTOCOL = "protocol.snapshot protocol.messages"
 EXCHANGE = f"request net net.http {PROTOCOL}"
 KINDS = "config.kinds config.yaml config.extensions"
@@ -87,6 +87,11 @@ PARTS = {
 }
 # These packages connect the parts, so only ORDER limits them.
 UNLIMITED = frozenset({"app", "testing", "cli"})
+# The modules of a feature follow the rules for these parts of the core.
+FEATURE_PARTS = {
+    "up": "app",
+    "up.cli": "cli",
+}
 
 # A pure module gets the results of these modules as arguments.
 SIDE_EFFECTS = frozenset({"trio", "socket", "ssl", "time", "random", "logging"})
@@ -184,6 +189,9 @@ def name_of(path: Path) -> str:
 
 def part_of(module: str) -> str:
     """The part of a module; "" for the ``__init__.py`` of a package that only holds parts."""
+    in_feature = [name for name in FEATURE_PARTS if f"{module}.".startswith(f"meshd.features.{name}.")]
+    if in_feature:
+        return FEATURE_PARTS[max(in_feature, key=len)]
     fitting = [part for part in (*PARTS, *UNLIMITED) if f"{module}.".startswith(f"meshd.{part}.")]
     return max(fitting, key=len, default="")
 

@@ -4,7 +4,7 @@ kind: MeshTest
 metadata:
   name: who may call whom
 config:
-- ../../meshd/app/demo/store
+- ../../meshd/features/up/demo/store
 - routes/who-may-call.yaml
 services:
   productpage: {account: bookinfo-productpage, versions: {v1: the page}}

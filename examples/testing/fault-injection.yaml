@@ -4,7 +4,7 @@ kind: MeshTest
 metadata:
   name: ratings are slow for jason
 config:
-- ../../meshd/app/demo/store
+- ../../meshd/features/up/demo/store
 - routes/ratings-jason-delay.yaml
 cases:
 - name: jason waits seven seconds
@@ -36,7 +36,7 @@ kind: MeshTest
 metadata:
   name: ratings fail for jason
 config:
-- ../../meshd/app/demo/store
+- ../../meshd/features/up/demo/store
 - routes/ratings-jason-abort.yaml
 cases:
 - name: jason gets an error that ratings know nothing of

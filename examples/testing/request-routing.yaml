@@ -4,7 +4,7 @@ kind: MeshTest
 metadata:
   name: everybody sees version 1
 config:
-- ../../meshd/app/demo/store
+- ../../meshd/features/up/demo/store
 - routes/all-v1.yaml
 cases:
 - name: reviews are those of version 1
@@ -35,7 +35,7 @@ kind: MeshTest
 metadata:
   name: jason sees version 2
 config:
-- ../../meshd/app/demo/store
+- ../../meshd/features/up/demo/store
 - routes/reviews-jason-v2.yaml
 cases:
 - name: jason

@@ -4,7 +4,7 @@ kind: MeshTest
 metadata:
   name: nobody waits for slow reviews
 config:
-- ../../meshd/app/demo/store
+- ../../meshd/features/up/demo/store
 - routes/reviews-half-second.yaml
 services:
   # Reviews that take two seconds, as they do when ratings do.

@@ -4,7 +4,7 @@ kind: MeshTest
 metadata:
   name: half of it goes to version 3
 config:
-- ../../meshd/app/demo/store
+- ../../meshd/features/up/demo/store
 - routes/reviews-50-v3.yaml
 cases:
 - name: half and half
@@ -20,7 +20,7 @@ kind: MeshTest
 metadata:
   name: all of it goes to version 3
 config:
-- ../../meshd/app/demo/store
+- ../../meshd/features/up/demo/store
 - routes/reviews-v3.yaml
 cases:
 - name: nobody sees another version

@@ -14,6 +14,7 @@ from meshd.capture.docker.settings import DockerSettings
 from meshd.cli.options import parsers, shared
 from meshd.cli.options.project import enter_project
 from meshd.cli.options.shared import expand_flag_groups
+from meshd.features import load_part
 from meshd.net.address import is_ip_literal, is_wildcard_host
 from meshd.net.linux import require_linux
 
@@ -243,8 +244,6 @@ def agent(
     from meshd.app.agent.program import run
 
     if not access.url and (runtime := enter_project()) is not None:
-        from meshd.app.up.membership import project_access
-
         state = settings.state or runtime / "state" / "agent"
-        settings = attrs.evolve(settings, control=project_access(runtime), state=state)
+        settings = attrs.evolve(settings, control=load_part("up", "control_access")(runtime), state=state)
     run(settings)

@@ -19,6 +19,7 @@ from meshd.cli.classes import Command, Group, variable_name, variables_of
 from meshd.cli.options import empty
 from meshd.cli.variables import removed_variable_problem, warnings_for
 from meshd.errors import WRONG_USAGE
+from meshd.features import FEATURES
 from meshd.text import similar_names
 
 
@@ -31,13 +32,8 @@ class Entry(NamedTuple):
     """What it does. It fits into one line of ``meshd --help`` on a terminal with 80 columns."""
 
 
-GROUPS: Final[Mapping[str, Mapping[str, Entry]]] = {
+_CORE_GROUPS: Final[Mapping[str, Mapping[str, Entry]]] = {
     "Run a mesh": {
-        "demo": Entry("demo:demo", "Try a mesh with an example application"),
-        "up": Entry("up:up", "Run the processes of a Procfile in a mesh"),
-        "restart": Entry("processes.command:restart", "Restart processes of `meshd up`"),
-        "logs": Entry("processes.command:logs", "Print the output of processes of `meshd up`"),
-        "attach": Entry("processes.command:attach", "Type into a process of `meshd up`"),
         "init": Entry("init:init", "Write a starter configuration"),
         "control": Entry("control:control", "Run the control plane"),
         "join": Entry("join.command:join", "Add this machine to a mesh"),
@@ -106,6 +102,24 @@ GROUPS: Final[Mapping[str, Mapping[str, Entry]]] = {
         "completion": Entry("completion:completion", "Print the shell completion script"),
         "version": Entry("version:version", "Print the versions of meshd and its libraries"),
     },
+}
+"""Their modules are in this package."""
+
+
+def _with_features(core: Mapping[str, Entry]) -> dict[str, Entry]:
+    """A group with the commands of the features, and with the full name of each module."""
+    group: dict[str, Entry] = {}
+    for name, entry in core.items():
+        for package, feature in FEATURES.items():
+            for command in feature.commands:
+                if command.before == name:
+                    group[command.name] = Entry(f"meshd.features.{package}.{command.target}", command.about)
+        group.setdefault(name, Entry(f"meshd.cli.{entry.target}", entry.about))
+    return group
+
+
+GROUPS: Final[Mapping[str, Mapping[str, Entry]]] = {
+    heading: _with_features(group) for heading, group in _CORE_GROUPS.items()
 }
 """The commands by the headings of ``meshd --help``, in its order."""
 COMMANDS: Final[Mapping[str, Entry]] = {name: entry for group in GROUPS.values() for name, entry in group.items()}
@@ -266,7 +280,7 @@ def build_application(names: Collection[str] = COMMANDS) -> typer.Typer:
     for name, entry in COMMANDS.items():
         if name in names:
             module, _, attribute = entry.target.partition(":")
-            command = getattr(import_module(f"meshd.cli.{module}"), attribute)
+            command = getattr(import_module(module), attribute)
             if isinstance(command, typer.Typer):
                 for each in command.registered_commands:
                     each.cls = CheckedCommand

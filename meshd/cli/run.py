@@ -12,6 +12,7 @@ from meshd.cli.options import shared
 from meshd.cli.options.project import enter_project
 from meshd.cli.options.shared import expand_flag_groups
 from meshd.cli.sidecar import SidecarFlags, prepare_sidecar
+from meshd.features import load_part
 
 QUIET_LOGGING: Final = {"log_level": ("level", "warning"), "access_log": ("access_log", "off")}
 """In a project, these flags have other defaults. Each has its field in ``Logging``, and its value."""
@@ -55,9 +56,7 @@ def run_application(
     application = Application(tuple(command))
     names_mesh = settings.control.url or settings.is_standalone or settings.plain
     if not names_mesh and (runtime := enter_project(", with its .env variables")) is not None:
-        from meshd.app.up.membership import join_project
-
-        settings, application = join_project(settings, command, runtime)
+        settings, application = load_part("up", "run_settings")(settings, command, runtime)
         settings = attrs.evolve(settings, logging=_quiet_by_default(settings.logging, ctx))
     raise typer.Exit(run(settings, application))
 

@@ -19,7 +19,7 @@ from typing import Final
 import attrs
 
 from meshd.app.paths import RUNTIME, SYSTEMD_MARKER
-from meshd.app.up.project import find_project
+from meshd.app.project import find_project
 from meshd.cli.classes import variable_name
 from meshd.cli.commands import OPERATOR_COMMANDS
 from meshd.errors import StartError

@@ -33,7 +33,7 @@ from tests.support.system.programs import (
 
 pytestmark = pytest.mark.slow
 
-STORE = str(ROOT / "meshd/app/demo/store")
+STORE = str(ROOT / "meshd/features/up/demo/store")
 SIDECAR = ("sidecar", "--upstream", ":1", *FREE_PORTS, *NO_SERVERS)
 
 

@@ -64,7 +64,7 @@ enter() {
     mountpoint -q "$ROOT/proc" && return
     mount -t proc proc "$ROOT/proc"
     mount --rbind /dev "$ROOT/dev"
-    cp -r --parents examples meshd/app/demo/store "$ROOT/tmp/"
+    cp -r --parents examples meshd/features/up/demo/store "$ROOT/tmp/"
 }
 # This is the processor of a Raspberry Pi 4. tools/artefacts/architectures.py has the reason.
 inside() {

@@ -50,7 +50,7 @@ def imports_of(module: str) -> tuple[str, ...]:
         return ()
     found = []
     for indent, source, names in IMPORT.findall(FOR_TYPES.sub("", path.with_suffix(".py").read_text())):
-        if not indent or module.startswith("meshd.cli."):
+        if not indent or ".cli." in module:
             found += [source, *modules_in(source, names)]
     return tuple(found)
 
@@ -76,7 +76,7 @@ def chains_from(start: str) -> dict[str, str]:
 
 
 def module_of(command: str) -> str:
-    return f"meshd.cli.{COMMANDS[command].target.partition(':')[0]}"
+    return COMMANDS[command].target.partition(":")[0]
 
 
 @pytest.mark.parametrize("command", [each for each in COMMANDS if each not in {*SERVER_COMMANDS, "test"}])

@@ -10,9 +10,9 @@ import pytest
 import typer
 
 from meshd.app.paths import DEMO_LINK
-from meshd.app.up.project import mark_project
 from meshd.cli.commands import build_application
 from meshd.control import discovery
+from meshd.features.up.project import mark_project
 from tests.support.system.forked_commands import Forked
 from tests.support.system.programs import (
     FREE_PORTS,

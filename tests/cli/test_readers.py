@@ -40,7 +40,7 @@ pytestmark = [pytest.mark.slow, needs_linux]
 
 ENCODED = base64.b64encode(b"text").decode()
 TOKEN = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "a"}, "data": {"token": ENCODED, "ca.crt": ENCODED}}
-SERVER = f"{sys.executable} {Path(__file__).parents[1] / 'app/up/server.py'} $PORT"
+SERVER = f"{sys.executable} {Path(__file__).parents[1] / 'features/up/server.py'} $PORT"
 IGNORES_SIGINT = """
 import pathlib, signal, time
 signal.signal(signal.SIGINT, lambda *_: pathlib.Path("asked").touch())

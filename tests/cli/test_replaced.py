@@ -5,13 +5,13 @@ from pathlib import Path
 
 import pytest
 
-from meshd.app.demo.launcher import _directory
-from meshd.app.demo.plan import DemoSettings
 from meshd.cli.cert.fetch import IdentityFiles
 from meshd.cli.config.client import open_editor
 from meshd.cli.prometheus.setup import CREDENTIAL_FILE, RULES_FILE, Access, write_files
 from meshd.cli.test import _write_junit
 from meshd.errors import StartError
+from meshd.features.up.demo.launcher import _directory
+from meshd.features.up.demo.plan import DemoSettings
 from meshd.net.address import Address
 from meshd.testing.cases.results import junit_xml
 from tests.support.builders.tls import issue

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from meshd.app.up.project import MARK
+from meshd.app.project import MARK
 from meshd.cli.clients import meshes
 from meshd.cli.commands import COMMANDS
 from meshd.cli.sudo import HOME, OPERATOR_COMMANDS, RUNTIME, SYSTEMD_MARKER, ServiceUser, find_service_user

@@ -13,8 +13,6 @@ import trio
 from meshd.app.control.backup.state import check_unused
 from meshd.app.control.preflight import LOCK_FILE, is_locked, usable_directories
 from meshd.app.control.settings import ControlSettings
-from meshd.app.up import launcher
-from meshd.app.up.plan import UpSettings
 from meshd.certs.storage import Keystore
 from meshd.control.ca.signing.roots import Roots, lock_roots
 from meshd.control.health.notifications.state import NotificationState
@@ -24,6 +22,8 @@ from meshd.control.replicas.agreement import SingleControlPlane
 from meshd.control.replicas.lock import is_copy_locked, lock_copy
 from meshd.disk.locks import LockError, open_locked
 from meshd.errors import ConfigError, StartError
+from meshd.features.up import launcher
+from meshd.features.up.plan import UpSettings
 
 CAUSE = "the file system does not provide file locks"
 

@@ -14,9 +14,9 @@ import trio
 import yaml
 
 from meshd.analysis.analyzers.delayed import GRACE_PERIOD
-from meshd.app.demo import plan
 from meshd.config.documents.offline import load
 from meshd.config.kinds.problems import Level
+from meshd.features.up.demo import plan
 from meshd.testing import Action, Mesh, Received, respond
 from tests.support.builders.pki import make_ca
 from tests.support.builders.resources import ingress_policy, ingress_routes, manifest
@@ -207,7 +207,7 @@ def test_files_may_leave_a_certificate_to_acme() -> None:
     assert [(each.code, each.level) for each in loaded.findings] == [("MD0147", Level.INFO)]
 
 
-BOOKINFO = ROOT / "meshd/app/demo/store"
+BOOKINFO = ROOT / "meshd/features/up/demo/store"
 ROUTES = sorted((EXAMPLES / "testing/routes").glob("*.yaml"))
 HELLO = [*(sidecar("hello", labels=(("version", each),)) for each in ("v1", "v2")), sidecar("client", 0)]
 

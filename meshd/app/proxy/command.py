@@ -126,3 +126,8 @@ def _has_terminal() -> bool:
     except OSError:
         return False
     return True
+
+
+def mesh_variable(service: str, suffix: str) -> str:
+    """A variable about a service. Without the prefix, a service ``redis`` would replace ``REDIS_URL``."""
+    return f"MESH_{service.upper().replace('-', '_')}_{suffix}"

@@ -15,9 +15,9 @@ from urllib.parse import urlsplit
 import attrs
 
 from meshd.app.process.runtime import ProcessDependencies
+from meshd.app.project import find_project
 from meshd.app.settings import ControlAccess, ProxySettings
 from meshd.app.state import AGENT_SOCKET, CONTROL_FILE, JOINED_DIRECTORY, SYSTEM_AGENT_SOCKET, read_control, state_home
-from meshd.app.up.project import find_project
 from meshd.control import discovery
 from meshd.errors import IdentityError, StartError
 from meshd.net.address import is_loopback

@@ -24,7 +24,7 @@ from meshd.agent.client import bearer_headers
 from meshd.app.process import runtime
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.app.process.sockets import select_search
-from meshd.app.proxy.command import no_proxy_variables
+from meshd.app.proxy.command import mesh_variable, no_proxy_variables
 from meshd.app.proxy.inbound import LOOPBACK
 from meshd.app.proxy.parts import ProxyParts
 from meshd.app.proxy.run import ApplicationRunner, stdout_for_application
@@ -44,7 +44,6 @@ from meshd.app.settings import (
     SidecarSettings,
     Workload,
 )
-from meshd.app.up.plan import mesh_variable
 from meshd.errors import UNREACHABLE, StartError
 from meshd.net.address import Address
 from meshd.protocol.messages.intercepts import (

@@ -17,7 +17,6 @@ from meshd.app.process.runtime import ProcessDependencies
 from meshd.app.proxy import discovery
 from meshd.app.proxy.binds import with_binds
 from meshd.app.proxy.inbound import LOOPBACK
-from meshd.app.proxy.interception import InterceptionMode
 from meshd.app.proxy.ipv6 import with_ipv6_outbound
 from meshd.app.proxy.loopback import BothLoopbacks, loopback_ports, with_both_loopbacks
 from meshd.app.proxy.parts import ProxyParts
@@ -29,6 +28,7 @@ from meshd.app.proxy.sources.plain import local_listener_name
 from meshd.app.proxy.sources.sidecar import SidecarSources, sidecar_node
 from meshd.app.proxy.start import ProxyProgram
 from meshd.app.proxy.status import ProxyStatus
+from meshd.app.proxy.tproxy import InterceptionMode
 from meshd.app.proxy.warning_log import WarningLog
 from meshd.app.settings import ListenAddress, SidecarSettings
 from meshd.app.state import proxy_state

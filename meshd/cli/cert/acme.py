@@ -14,8 +14,8 @@ from urllib.parse import urlencode
 
 from meshd.app.pem import read_pem
 from meshd.app.process.runtime import open_dependencies
+from meshd.app.project import find_project
 from meshd.app.state import state_home
-from meshd.app.up.project import find_project
 from meshd.certs.acme.records import ORDERING
 from meshd.certs.local.issuer import LOCAL_CA, ROOT_FILE
 from meshd.certs.local.trust import SAVED_ROOT, trust_text

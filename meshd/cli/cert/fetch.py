@@ -22,9 +22,9 @@ from meshd.agent.settings import NodeAgentSocket
 from meshd.agent.workload_api import SECURITY_HEADER, STREAM_LIMITS, watch_identities
 from meshd.app.process.runtime import ProcessDependencies, open_dependencies
 from meshd.app.process.signals import report_signals
+from meshd.app.project import find_project
 from meshd.app.proxy.discovery import find_agent
 from meshd.app.state import AGENT_SOCKET
-from meshd.app.up.project import find_project
 from meshd.certs.spiffe.svid import Identity, utc_text
 from meshd.certs.workload_api.messages import WORKLOAD
 from meshd.certs.x509.crypto import describe

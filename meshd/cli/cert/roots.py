@@ -11,8 +11,8 @@ from pathlib import Path
 import attrs
 from cryptography import x509
 
+from meshd.app.project import find_project
 from meshd.app.state import state_home
-from meshd.app.up.project import find_project
 from meshd.certs.spiffe.id import SCHEME
 from meshd.certs.spiffe.svid import Identity
 from meshd.certs.storage import IDENTITY, saved_identity

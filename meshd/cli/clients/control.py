@@ -16,7 +16,7 @@ from typing import Final, TypeAlias, TypeVar
 from urllib.parse import urlsplit
 
 from meshd.app.paths import DEMO_LINK
-from meshd.app.up.project import find_project
+from meshd.app.project import find_project
 from meshd.cli.clients import changes
 from meshd.cli.clients.logins import Login, find_login
 from meshd.cli.clients.meshes import (

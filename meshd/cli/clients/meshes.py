@@ -15,8 +15,8 @@ from typing import Final
 
 from meshd.app.hot_restart.protocol import SOCKET_DIRECTORY, connect_running_processes
 from meshd.app.paths import DEMO_LINK, RUNTIME, SYSTEMD_MARKER
+from meshd.app.project import Place, find_project
 from meshd.app.state import state_home
-from meshd.app.up.project import Place, find_project
 from meshd.cli.clients.logins import Login, find_login
 from meshd.control import discovery
 from meshd.errors import UNREACHABLE, StartError

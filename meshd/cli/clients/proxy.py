@@ -21,7 +21,7 @@ import trio
 from meshd.app.hot_restart.protocol import Greeting, connect_running_processes
 from meshd.app.hot_restart.takeover import read_greeting
 from meshd.app.process.runtime import ProcessDependencies
-from meshd.app.up.project import find_project
+from meshd.app.project import find_project
 from meshd.certs.tls.clients import client_context
 from meshd.cli.clients.meshes import needs_sudo
 from meshd.cli.clients.releases import ReleaseTooOldError, fetch_proxy_release

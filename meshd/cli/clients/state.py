@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import TypeVar
 
-from meshd.app.up.project import find_project
+from meshd.app.project import find_project
 from meshd.cli.clients.meshes import (
     API_PORT,
     NO_SERVICE,

@@ -6,8 +6,9 @@ import os
 from pathlib import Path
 
 from meshd.app.process import journal
-from meshd.app.up.project import RUNTIME_VARIABLE, find_runtime
+from meshd.app.project import RUNTIME_VARIABLE, find_runtime
 from meshd.cli.options.shared import Settings
+from meshd.features import load_part
 
 
 def enter_project(detail: str = "") -> Path | None:
@@ -25,6 +26,5 @@ def with_project_mesh(settings: Settings) -> Settings:
     runtime = None if settings.control.url else enter_project()
     if runtime is None:
         return settings
-    from meshd.app.up.membership import with_project_defaults
-
-    return with_project_defaults(settings, runtime)
+    in_project: Settings = load_part("up", "proxy_settings")(settings, runtime)
+    return in_project

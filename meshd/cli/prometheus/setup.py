@@ -15,7 +15,7 @@ from typing import Final
 import attrs
 
 from meshd.app.paths import SYSTEMD_MARKER
-from meshd.app.up.project import find_project
+from meshd.app.project import find_project
 from meshd.cli.clients.control import CONTROL_LIMITS, request_error
 from meshd.cli.clients.meshes import find_local_control_plane, needs_sudo
 from meshd.cli.clients.runner import open_client, run_async

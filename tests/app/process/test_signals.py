@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from meshd.app.launcher.session import stops_launcher
 from meshd.app.process.signals import Effect, RedirectedStreams, effect_of, handled_signals, name_of
+from meshd.features.up.runner.session import stops_launcher
 from tests.support.system.programs import PATIENCE, needs_linux, run_command, until
 
 PROGRAM = """

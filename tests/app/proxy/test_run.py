@@ -23,8 +23,8 @@ from meshd.app.proxy.command import environment
 from meshd.app.proxy.run import ApplicationRunner
 from meshd.app.proxy.status import ProxyStatus
 from meshd.app.settings import Application
-from meshd.app.up.output import open_terminal
 from meshd.children import shell_exit_code
+from meshd.features.up.output import open_terminal
 from meshd.net.address import Address
 from tests.support.system.programs import FREE_PORTS, NO_SERVERS, PATIENCE, eventually, finished, run_command
 from tests.support.system.programs import environment as environment_of_program

@@ -10,13 +10,13 @@ import pytest
 import trio
 
 from meshd.app.hot_restart.protocol import create_handover_socket
-from meshd.app.launcher.session import advertise
 from meshd.app.paths import DEMO_LINK
 from meshd.cli.clients import control, meshes, proxy
 from meshd.cli.clients.meshes import hot_restart_directory, runtime_directory
 from meshd.cli.clients.state import control_state
 from meshd.control import discovery
 from meshd.errors import MeshdError, StartError
+from meshd.features.up.runner.session import advertise
 from meshd.protocol.messages.proxy import NodesResponse
 from tests.support.fakes.console import Console
 from tests.support.system.programs import finished, running_control

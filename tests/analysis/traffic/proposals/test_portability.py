@@ -4,11 +4,11 @@ import attrs
 
 from meshd.analysis.explain.config import MeshConfiguration
 from meshd.analysis.traffic.proposals.registry import propose
-from meshd.app.up.plan import COMMAND_SERVICE
-from meshd.app.up.resources import default_resources
 from meshd.config.documents.source import read_entries
 from meshd.config.yaml.document import DEFAULTS_FILE
 from meshd.config.yaml.loader import Loader
+from meshd.features.up.plan import COMMAND_SERVICE
+from meshd.features.up.resources import default_resources
 from meshd.protocol.messages.calls import CallKind, RecordedCalls
 from tests.support.builders.resources import app_service, deployment, joined
 from tests.support.builders.traffic import GET, SERVICES, allowed, configuration, pod, recorded

@@ -1,0 +1,78 @@
+"""The optional features. Each one is a package here, and an entry in ``FEATURES``. Pure.
+
+The rest of meshd is the core. It imports only this module, and reaches a feature through the parts that its entry
+names. A part is loaded when it is first needed, so a process pays only for the features that it uses.
+
+Without its package and its entry, a feature is gone: its commands and kinds are unknown, and its filters fail closed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from importlib import import_module
+from typing import Any, Final, NamedTuple
+
+from meshd.errors import ConfigError
+
+
+class Command(NamedTuple):
+    """A command of a feature. With the name of a command of the core, it takes that one's place."""
+
+    name: str
+    target: str
+    about: str
+    """As in ``cli/commands.py``."""
+    before: str
+    """The command of the core that follows it in ``meshd --help``."""
+
+
+class Feature(NamedTuple):
+    """The places where the core enters a feature. Each target is ``MODULE`` or ``MODULE:NAME`` within its package."""
+
+    commands: tuple[Command, ...]
+    parts: Mapping[str, str]
+    """The core loads these parts of every feature that has them:
+
+    * ``kinds``: its ``Extension`` values (``config/extensions/abc.py``)
+    * ``analyzers``: a module with analyzers (``analysis/analyzers/registry.py``)
+    * ``control``: a function that adds it to a control plane (``app/control/features.py``)
+
+    Each other part has one caller, which names the feature.
+    """
+
+
+FEATURES: Final[Mapping[str, Feature]] = {
+    "up": Feature(
+        commands=(
+            Command("demo", "cli.demo:demo", "Try a mesh with an example application", "init"),
+            Command("up", "cli.up:up", "Run the processes of a Procfile in a mesh", "init"),
+            Command("restart", "cli.processes:restart", "Restart processes of `meshd up`", "init"),
+            Command("logs", "cli.processes:logs", "Print the output of processes of `meshd up`", "init"),
+            Command("attach", "cli.processes:attach", "Type into a process of `meshd up`", "init"),
+        ),
+        parts={
+            "proxy_settings": "membership:with_project_defaults",
+            "run_settings": "membership:join_project",
+            "control_access": "membership:project_access",
+        },
+    ),
+}
+"""The features by the names of their packages."""
+
+
+def load_part(feature: str, part: str) -> Any:
+    """Import a part of a feature.
+
+    Raises:
+        ConfigError: meshd was built without the feature.
+    """
+    if feature not in FEATURES:
+        raise ConfigError(f"this build of meshd lacks the feature {feature!r}: install a complete release")
+    module_name, _, name = FEATURES[feature].parts[part].partition(":")
+    module = import_module(f"{__name__}.{feature}.{module_name}")
+    return getattr(module, name) if name else module
+
+
+def load_parts(part: str) -> list[Any]:
+    """Import this part of each feature that has it."""
+    return [load_part(name, part) for name, feature in FEATURES.items() if part in feature.parts]

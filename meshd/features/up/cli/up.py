@@ -1,0 +1,94 @@
+"""``meshd up``."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from meshd.app.settings import ListenAddress
+from meshd.cli.options import parsers, shared
+from meshd.cli.output import use_colour
+from meshd.features.up.plan import GATEWAY_ADDRESS, UpSettings
+
+
+def up(
+    command: Annotated[
+        list[str] | None,
+        typer.Argument(metavar="[-- COMMAND...]", help="A command to run against the mesh, such as your tests."),
+    ] = None,
+    procfile: Annotated[
+        Path | None,
+        parsers.file_option(
+            "--procfile",
+            help="The file with the processes.",
+            show_default="Procfile.dev, or else Procfile",
+        ),
+    ] = None,
+    env_file: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--env-file",
+            "-e",
+            metavar="FILE",
+            help="A file with their environment variables (repeatable; a later one takes precedence, and the shell "
+            "comes first).",
+            show_default=".env, .env.local and those for development or tests",
+        ),
+    ] = None,
+    except_: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--except",
+            "-x",
+            metavar="NAME",
+            envvar="MESHD_UP_EXCEPT",
+            help="Do not start this process, so that you can run it in another terminal (repeatable).",
+        ),
+    ] = None,
+    port: Annotated[
+        ListenAddress | None,
+        typer.Option(
+            "--port",
+            "-p",
+            parser=parsers.listen_address,
+            metavar="[HOST]:PORT",
+            help="The gateway's listen address.",
+            show_default=f"{GATEWAY_ADDRESS.address}, or the next free port",
+        ),
+    ] = None,
+    limit: shared.LimitOption = None,
+    verbose: Annotated[
+        bool, typer.Option("--verbose", "-v", help="Show the whole log of the control plane and the proxies.")
+    ] = False,
+) -> None:
+    """Run the processes of a Procfile in a mesh: a control plane, a gateway, and a sidecar for each process.
+
+    A process NAME is at http://NAME.localhost:15080/, and the others call it at $MESH_NAME_URL, with mutual TLS. YAML
+    files in ./mesh apply while it runs. Other meshd commands find this mesh from its directory. Ctrl-C stops all
+    processes.
+
+    With a command, it stops when the command ends, and returns its exit code.
+
+    Example: meshd up -- pytest
+    """
+    settings = UpSettings(
+        procfile=procfile,
+        env_files=tuple(map(Path, _split_commas(env_file))),
+        excluded=_split_commas(except_),
+        port=port or GATEWAY_ADDRESS,
+        command=tuple(command or ()),
+        limits=tuple(limit or ()),
+        verbose=verbose,
+        colour=use_colour(sys.stderr if command else sys.stdout),
+    )
+    from meshd.features.up.launcher import run
+
+    sys.exit(run(settings))
+
+
+def _split_commas(values: list[str] | None) -> tuple[str, ...]:
+    """Foreman and honcho separate several values with commas."""
+    return tuple(part for value in values or () for part in value.split(",") if part)

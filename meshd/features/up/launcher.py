@@ -1,0 +1,219 @@
+"""Prepares the mesh of a project: reads its files, and reserves its directory and its ports."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import shutil
+import sys
+import tempfile
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from functools import partial
+from pathlib import Path
+from typing import NoReturn
+
+import attrs
+import trio
+
+from meshd.app.process import journal
+from meshd.app.process.runtime import open_dependencies, share_modules
+from meshd.app.project import PROCFILES, RUNTIME_PREFIX, RUNTIME_VARIABLE, find_project, link_of
+from meshd.app.proxy.command import check_program, mesh_variable
+from meshd.children import shell_exit_code
+from meshd.control import discovery
+from meshd.disk.locks import open_locked
+from meshd.errors import WRONG_USAGE, StartError
+from meshd.features.up import checkouts, files, plan
+from meshd.features.up.client import MeshClient
+from meshd.features.up.lines import variable_notes
+from meshd.features.up.membership import application_variables
+from meshd.features.up.output import Output
+from meshd.features.up.plan import Command, Layout, UpSettings
+from meshd.features.up.processes import Starter
+from meshd.features.up.procfile import Entry
+from meshd.features.up.project import Project, mark_project, read_project, write_project
+from meshd.features.up.runner.children import Children
+from meshd.features.up.runner.ports import PortReservations
+from meshd.features.up.runner.session import Session, advertise, run_launcher
+from meshd.features.up.runner.spares import Spare, can_fork, fork_spares
+from meshd.features.up.server import Server
+from meshd.features.up.supervisor import Supervisor
+from meshd.internals.switch import without_settings
+from meshd.net.address import Address
+from meshd.net.owners import run_job
+from meshd.streams import wait_for_readers
+
+
+def run(settings: UpSettings) -> int:
+    """Run the mesh until a signal stops it, its processes have ended, or the command has ended.
+
+    Returns:
+        The exit code.
+
+    Raises:
+        ConfigError: a file is invalid.
+        StartError: it cannot start, or a part of the mesh has failed.
+    """
+    lock = open_locked(Path.cwd())
+    if lock is None or (settings.command and _is_inside_running_project(settings)):
+        _join_running_mesh(settings)
+    entries = files.read_procfile(settings.procfile or files.find_procfile())
+    started = plan.select_entries(entries, settings.excluded)
+    files.check_store()
+    _check_command(settings.command, [entry.name for entry in entries])
+    env_files = tuple(map(str, settings.env_files))
+    project = Project({}, 0, os.getpid(), str(Path.cwd()), env_files, files.read_pipes(env_files, _report))
+    environ = {**os.environ, **files.read_variables(project, os.environ).values}
+    wanted = plan.wanted_ports(entries, environ)
+    spares = _fork_spares(len(started) + bool(settings.command))
+    with contextlib.ExitStack() as stack:
+        stack.callback(os.close, lock)
+        stack.callback(_discard, spares)
+        mark_project(Path(), os.environ)
+        reservations = stack.enter_context(contextlib.closing(PortReservations()))
+        gateway = reservations.take_address(settings.port)
+        console = reservations.take_address(plan.CONSOLE_ADDRESS)
+        ports = {service: reservations.take_port(port) for service, port in wanted.items()}
+        limits = {limit.name: limit.value for limit in settings.limits}
+        project = attrs.evolve(project, ports=ports, gateway_port=gateway.port, limits=limits)
+        contested = _find_contested(started, project)
+        notes = (*_file_notes(project, settings.command), *variable_notes(environ, wanted, ports))
+        runtime = stack.enter_context(_runtime_directory())
+        write_project(runtime, project)
+        excluded = tuple(entry for entry in entries if entry not in started)
+        layout = Layout(started, excluded, runtime, gateway, console, notes, contested)
+        return run_launcher(partial(_main, layout, settings, spares))
+
+
+def _report(text: str) -> None:
+    journal.report(f"meshd: {text}", journal.INFO)
+
+
+def _file_notes(project: Project, command: Command) -> list[str]:
+    """The notes about the ``.env`` files. Raises ConfigError."""
+    urls = {mesh_variable(service, "URL"): "" for service in project.ports}
+    notes = list(application_variables(project, "", urls).notes)
+    for note in application_variables(project, plan.COMMAND_SERVICE, urls).notes if command else ():
+        if note not in notes:
+            notes.append(f"for {command[0]}: {note}")
+    return notes
+
+
+def _find_contested(entries: Sequence[Entry], project: Project) -> dict[str, str]:
+    """The value for ``Layout.contested``.
+
+    Raises:
+        StartError: a line names a port that it has in another checkout.
+    """
+    contested = {}
+    for used in checkouts.used_ports(os.environ):
+        for entry in entries:
+            if entry.service != used.service:
+                continue
+            own = {"PORT": str(project.ports[entry.service])}
+            environ = {**os.environ, **application_variables(project, entry.service, own).values}
+            if used.is_named_by(entry.command, environ):
+                raise StartError(used.problem(entry))
+            if used.may_be_needed_by(entry.command, environ):
+                contested[entry.service] = used.problem(entry)
+    return contested
+
+
+def _fork_spares(sidecars: int) -> list[Spare]:
+    """One process for the control plane, one for the gateway, and one for each sidecar."""
+    if not can_fork():
+        return []
+    # Without a fork, only the control plane needs the library for keys.
+    from meshd.certs.x509.crypto import LocalKeyMaker
+
+    share_modules(LocalKeyMaker())
+    return fork_spares(2 + sidecars, plan.SHARED_MODULES)
+
+
+def _discard(spares: Sequence[Spare]) -> None:
+    for spare in spares:
+        spare.discard()
+
+
+def _check_command(command: Command, names: Collection[str]) -> None:
+    if not command:
+        return
+    if command[0] in names and shutil.which(command[0]) is None:
+        raise StartError(
+            f"{command[0]} is a process of the Procfile, but the arguments are a command to run against the mesh:"
+            " to start only some processes, name the others with --except",
+            exit_code=WRONG_USAGE,
+        )
+    check_program(command[0])
+
+
+def _is_inside_running_project(settings: UpSettings) -> bool:
+    """A directory with a Procfile is a project of its own, also inside another one."""
+    if settings.procfile or any(Path(name).exists() for name in PROCFILES):
+        return False
+    place = find_project(os.environ)
+    return place is not None and not place.is_overridden and discovery.find(place.runtime) is not None
+
+
+def _join_running_mesh(settings: UpSettings) -> NoReturn:
+    """Run the command against the mesh of another terminal, in place of this process."""
+    place = find_project(os.environ)
+    control = discovery.find(place.runtime) if place and not place.is_overridden else None
+    if place is None or control is None:
+        raise StartError(f"`meshd up` already runs in {Path.cwd()}, and is starting or stopping: try again in a moment")
+    project = read_project(place.runtime)
+    problem = f"`meshd up` already runs in {project.directory}"
+    hint = f"stop it with Ctrl-C or `kill {project.launcher_pid}`"
+    if not settings.command:
+        raise StartError(f"{problem}: {hint}, or use a second checkout")
+    if settings.changes_mesh:
+        raise StartError(f"{problem}, and flags cannot change its mesh: {hint}, or give only the command")
+    _check_command(settings.command, project.ports)
+    run_launcher(partial(_check_configuration, Address.parse(control.console)))
+    _report(f"{problem}, so the command uses that mesh")
+    for note in application_variables(project, plan.COMMAND_SERVICE, {}).notes:
+        _report(note)
+    arguments = plan.client_command(settings.command)
+    wait_for_readers()
+    os.execve(arguments[0], arguments, _environment(place.runtime))  # noqa: S606 - our own command line
+
+
+async def _check_configuration(console: Address) -> int:
+    async with open_dependencies() as deps:
+        await MeshClient(deps).check_configuration(console)
+    return 0
+
+
+@contextlib.contextmanager
+def _runtime_directory() -> Iterator[Path]:
+    """A new directory for the keys and the state of the mesh. Each run begins without the previous one's state."""
+    link = link_of(Path(), os.environ)
+    if link.is_symlink() and discovery.find(link) is None:
+        # The previous launcher was killed.
+        shutil.rmtree(link.readlink(), ignore_errors=True)
+    directory = tempfile.TemporaryDirectory(prefix=RUNTIME_PREFIX, ignore_cleanup_errors=True)
+    with directory as name, advertise(link, Path(name)):
+        yield Path(name)
+
+
+def _environment(runtime: Path) -> Mapping[str, str]:
+    return without_settings(os.environ) | {RUNTIME_VARIABLE: str(runtime)}
+
+
+async def _main(layout: Layout, settings: UpSettings, spares: list[Spare]) -> int:
+    # With a command, standard output belongs to it.
+    stream = sys.stderr if settings.command else sys.stdout
+    output = Output(stream, [entry.name for entry in layout.entries], colour=settings.colour)
+    session = Session(Children(_environment(layout.runtime), spares), output.report)
+    with contextlib.ExitStack() as resources:
+        # The readers of the output outlive the work, because processes also write while they stop.
+        async with open_dependencies() as deps, trio.open_nursery() as output_nursery:
+            starter = Starter(session.children, output, output_nursery, resources, settings.verbose)
+            procfile = settings.procfile or files.find_procfile()
+            supervisor = Supervisor(layout, settings.command, session, starter, MeshClient(deps), procfile)
+            output_nursery.start_soon(run_job, Server(supervisor).run)
+            code = await session.run(supervisor.run)
+            output_nursery.cancel_scope.cancel()
+    if settings.command and session.stop_signal:
+        return shell_exit_code(-session.stop_signal)
+    return code

@@ -1,0 +1,159 @@
+"""The settings of ``meshd up``, and the command lines of its processes. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Final
+
+import attrs
+
+from meshd.app.limits import Setting
+from meshd.app.settings import ListenAddress
+from meshd.errors import WRONG_USAGE, StartError
+from meshd.features.up.procfile import Entry
+from meshd.features.up.runner.spares import PYTHON
+from meshd.net.address import Address
+
+Command = tuple[str, ...]
+
+GATEWAY_ADDRESS: Final = ListenAddress.default("127.0.0.1", 15080)
+"""Applications use 8000 and 8080 themselves."""
+CONSOLE_ADDRESS: Final = ListenAddress.default("127.0.0.1", 15081)
+FIRST_PORT: Final = 21000
+"""The first value of ``PORT``. foreman's 5000 is also the port of Flask, which ignores the variable."""
+PORT_STEP: Final = 100
+"""As in foreman."""
+MAX_PORT: Final = 65535
+GATEWAY_LABELS: Final = {"istio": "ingressgateway"}
+MAIN_SERVICE: Final = "web"
+RELEASE_SERVICE: Final = "release"
+"""Heroku's name for the command that prepares a release, such as the migrations of a database."""
+COMMAND_SERVICE: Final = "tests"
+"""The identity of the command after ``--``."""
+
+SHARED_MODULES: Final = (
+    "ctypes",
+    "encodings.idna",
+    "meshd.agent.call_sender",
+    "meshd.agent.parts",
+    "meshd.app.proxy.certs.files",
+    "meshd.app.proxy.port_protocol",
+    "meshd.app.proxy.run",
+    "meshd.app.proxy.sources.control",
+    "meshd.features.up.membership",
+    "meshd.certs.tls.pinning",
+    "meshd.certs.tls.servers",
+    "meshd.certs.tls.system",
+    "meshd.certs.tls.trust_source",
+    "meshd.cli.main",
+    "meshd.cli.run",
+    "meshd.protocol.snapshot.filters",
+    "meshd.proxy.admin.clusters",
+    "meshd.proxy.tls.handshakes",
+    "meshd.telemetry.calls.counter",
+)
+"""Several of these processes need them, so the launcher loads them before it forks."""
+
+_LOADER: Final = "meshd.app.process.launcher"
+_SHELL: Final = ("/bin/sh", "-c", 'read -r _ && exec /bin/sh -c "$0" 2>&1')
+"""It waits for an empty line, which the launcher sends when all services can be called. The application's errors go to
+its terminal, so that only the sidecar writes to the log."""
+
+
+@attrs.frozen(kw_only=True)
+class UpSettings:
+    """The flags. Without files, the default ones apply."""
+
+    procfile: Path | None = None
+    env_files: tuple[Path, ...] = ()
+    excluded: tuple[str, ...] = ()
+    port: ListenAddress = GATEWAY_ADDRESS
+    command: Command = ()
+    limits: tuple[Setting, ...] = ()
+    verbose: bool = False
+    colour: bool = False
+
+    @property
+    def changes_mesh(self) -> bool:
+        """Whether a flag is given that only a new mesh can follow."""
+        return bool(self.procfile or self.env_files or self.excluded or self.limits or self.port.explicit)
+
+
+@attrs.frozen
+class Layout:
+    """The processes of one run, and their addresses."""
+
+    entries: tuple[Entry, ...]
+    """Those that the launcher starts."""
+    excluded: tuple[Entry, ...]
+    runtime: Path
+    gateway: Address
+    console: Address
+    notes: tuple[str, ...]
+    """What the user must know about the variables."""
+    contested: Mapping[str, str] = attrs.field(factory=dict)
+    """The services that may need a port of another checkout, each with the error for that case. They start first."""
+
+
+def host_of(service: str) -> str:
+    """The host of a service at the gateway. Browsers resolve it without DNS (RFC 6761)."""
+    return f"{service}.localhost"
+
+
+def select_entries(entries: Sequence[Entry], excluded: Sequence[str]) -> tuple[Entry, ...]:
+    """The entries to start.
+
+    Raises:
+        StartError: an excluded one does not exist.
+    """
+    for name in excluded:
+        if not any(name in {entry.name, entry.service} for entry in entries):
+            names = ", ".join(entry.name for entry in entries)
+            raise StartError(f"--except {name}: the Procfile has only {names}", exit_code=WRONG_USAGE)
+    return tuple(entry for entry in entries if {entry.name, entry.service}.isdisjoint(excluded))
+
+
+def wanted_ports(entries: Sequence[Entry], variables: Mapping[str, str]) -> dict[str, int]:
+    """The value of ``PORT`` for each service, if that port is free. The user's own value is for the main service.
+
+    Raises:
+        StartError: that value is not a port.
+    """
+    text = variables.get("PORT") or str(FIRST_PORT)
+    if not (text.isascii() and text.isdigit() and len(text) <= len(str(MAX_PORT)) and 0 < int(text) <= MAX_PORT):
+        raise StartError(f"PORT={text[:80]!r} is not a port: correct or remove it in .env, or in your environment")
+    services = sorted((entry.service for entry in entries), key=lambda service: service != MAIN_SERVICE)
+    ports = {}
+    for index, service in enumerate(services):
+        port = int(text) + index * PORT_STEP
+        ports[service] = port if port <= MAX_PORT else FIRST_PORT
+    return ports
+
+
+def control_command(layout: Layout) -> Command:
+    """The command line of the control plane."""
+    return (*PYTHON, _LOADER, "--lazy", "meshd.features.up.control", str(layout.runtime), str(layout.console))
+
+
+def gateway_command(layout: Layout) -> Command:
+    """The command line of the gateway."""
+    return (*PYTHON, _LOADER, "meshd.features.up.gateway", str(layout.runtime), str(layout.gateway))
+
+
+def application_command(entry: Entry) -> Command:
+    """The command line of a Procfile's entry."""
+    return (*_SHELL, entry.command)
+
+
+def entry_command(entry: Entry) -> Command:
+    """The command line of a Procfile's entry with its sidecar."""
+    flags = ("--service", entry.service, "--upstream", "auto")
+    logging = ("--log-format", "json", "--log-level", "info", "--access-log", "off")
+    return (*PYTHON, "meshd", "run", *flags, *logging, "--", *application_command(entry))
+
+
+def client_command(command: Command) -> Command:
+    """The command line of the user's command with its sidecar."""
+    flags = ("--service", COMMAND_SERVICE, "--log-level", "warning", "--access-log", "off")
+    return (*PYTHON, "meshd", "run", *flags, "--", *command)
