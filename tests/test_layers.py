@@ -91,6 +91,10 @@ UNLIMITED = frozenset({"app", "testing", "cli"})
 FEATURE_PARTS = {
     "up": "app",
     "up.cli": "cli",
+    "nginx": "config.compiler",
+    "nginx.model": "config.model",
+    "nginx.filters": "policy",
+    "nginx.analyzers": "analysis.analyzers",
 }
 
 # A pure module gets the results of these modules as arguments.
@@ -493,7 +497,8 @@ def test_the_folders_of_tests_are_those_of_the_code() -> None:
     folders = {path.parent.relative_to(tests) for path in tests.rglob("test_*.py")}
     own = {"journeys", "kubernetes", "docker", "server", "applications", "tutorials"}
     own |= {"interop", "robustness", "security", "project"}
-    assert [each for each in folders if not (PACKAGE / each).is_dir() and each.parts[0] not in own] == []
+    unmirrored = [each for each in folders if not (PACKAGE / each).is_dir()]
+    assert [each for each in unmirrored if each.parts[0] not in own and each.name != "interop"] == []
 
 
 def import_problem(path: Path, imported: str) -> str:

@@ -9,7 +9,7 @@ import sys
 import pytest
 
 from meshd import optional
-from meshd.config.model.nginx import syntax
+from meshd.features.nginx.model import syntax
 from meshd.policy.lua import check
 from meshd.protocol.snapshot import pcre
 from meshd.testing import respond

@@ -56,6 +56,20 @@ FEATURES: Final[Mapping[str, Feature]] = {
             "control_access": "membership:project_access",
         },
     ),
+    "nginx": Feature(
+        commands=(),
+        parts={
+            "analyzers": "analyzers",
+            "reads_config_map": "model.config_maps:is_read_by_controller",
+            "protecting_settings": "model.config_maps:protecting_settings",
+            "directive_protects": "model.support:directive_protects",
+            "converter": "model.groups:NginxConverter",
+            "server_settings": "compiler:with_server_settings",
+            "clusters": "compiler:compile_backends",
+            "filter": "filters.filter:LocationFilter",
+            "client_finder": "filters.client:ClientFinder",
+        },
+    ),
 }
 """The features by the names of their packages."""
 

@@ -6,6 +6,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from meshd.features import load_part
 from meshd.policy.context import FilterContext
 from meshd.protocol.snapshot.filters import (
     AccessLists,
@@ -15,6 +16,7 @@ from meshd.protocol.snapshot.filters import (
     CredentialRemoval,
     CustomMatch,
     ExternalAuthorization,
+    FilterSpec,
     GlobalRateLimit,
     HeaderPolicies,
     HttpsRedirect,
@@ -43,6 +45,11 @@ if TYPE_CHECKING:
     from meshd.policy.localhost import LocalSitesFilter
 
 AnyFilter = HeadFilter | Filter
+
+
+def _feature_filter(feature: str, specification: FilterSpec, context: FilterContext) -> AnyFilter:
+    created: AnyFilter = load_part(feature, "filter")(specification, context)
+    return created
 
 
 def tracer(specification: Tracing, context: FilterContext) -> AnyFilter | None:
@@ -190,9 +197,7 @@ def body_limiter(specification: BodyLimit, _context: FilterContext) -> AnyFilter
 
 
 def nginx_location(specification: NginxLocation, context: FilterContext) -> AnyFilter:
-    from meshd.policy.nginx.filter import LocationFilter
-
-    return LocationFilter(specification, context)
+    return _feature_filter("nginx", specification, context)
 
 
 def route_authorizer(specification: RouteAuthorization, context: FilterContext) -> AnyFilter:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 import attrs
 
 from meshd.errors import ConfigError
+from meshd.features import load_part
 from meshd.net.http.paths import normalizer
 from meshd.policy.context import FilterContext
 from meshd.protocol.snapshot.chains import has_rewriting_filters, needs_inspection, server_first_ports
@@ -328,10 +329,7 @@ def _client_finder(http: HttpManager) -> tuple[NamedFilter, ...]:
     # Without filters, the location comes first, and searches in the same phases as nginx.
     if not (http.records_headers and http.filters):
         return ()
-    # Only gateways for ingress-nginx need this module.
-    from meshd.policy.nginx.client import ClientFinder
-
-    return (NamedFilter("client-address", ClientFinder()),)
+    return (NamedFilter("client-address", load_part("nginx", "client_finder")()),)
 
 
 def _compile_http_chain(

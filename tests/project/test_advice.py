@@ -30,7 +30,7 @@ ONLY_WITH_KUBERNETES = {
     "config/model/ambient.py": "waypoints and ambient namespaces",
     "config/model/codes.py": "findings about charts, and about a cluster as the store",
     "config/model/gateway_api/own_proxies.py": "the status of a Gateway in a cluster",
-    "config/model/nginx/tcp_services.py": "the Service of the chart's gateway",
+    "features/nginx/model/tcp_services.py": "the Service of the chart's gateway",
     "config/yaml/loader.py": "an IstioOperator",
     "config/yaml/parser.py": "a template of a chart",
     "control/health/capture.py": "the DaemonSet",

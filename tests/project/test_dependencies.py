@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import tomllib
 
-from meshd.protocol.snapshot.formats import FORMAT, Feature
+from meshd.protocol.snapshot.formats import FORMAT, Gate
 from tests.support.system.paths import ROOT
 from tools.dependency_costs import MODULES
 from tools.reference import formats
@@ -40,9 +40,9 @@ def test_the_list_of_formats_is_current() -> None:
 
 def test_the_list_of_formats_has_the_effect_of_each_feature(monkeypatch) -> None:
     features = (
-        Feature("pages", 14, "HeaderRule.page", protects=False),
-        Feature("limits", 14, "Limits", protects=True),
-        Feature("scopes", 14, "Scoped", protects=True),
+        Gate("pages", 14, "HeaderRule.page", protects=False),
+        Gate("limits", 14, "Limits", protects=True),
+        Gate("scopes", 14, "Scoped", protects=True),
     )
     monkeypatch.setattr(formats, "FEATURES", features)
     rows = ["| limits | accepts no changes |", "| pages | works without it |", "| scopes | refuses the requests |"]

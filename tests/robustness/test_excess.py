@@ -10,12 +10,12 @@ import attrs
 import pytest
 
 from meshd.app.workers.limits import NOTE_TABLE_SIZE, SharedNotes, WorkerPosition
-from meshd.config.model.nginx.hosts import MAX_ENDING_SIZE
 from meshd.control.registry.proxies import TooManyNodes
+from meshd.features.nginx.filters.client import MAX_ADDRESSES
+from meshd.features.nginx.model.hosts import MAX_ENDING_SIZE
 from meshd.policy.context import FilterContext
 from meshd.policy.limits.leases.client import open_lease_client
 from meshd.policy.limits.quota import CompiledQuota
-from meshd.policy.nginx.client import MAX_ADDRESSES
 from meshd.protocol.snapshot.filters import Quota
 from meshd.protocol.snapshot.limits import Allowance
 from meshd.request.filter_state import OneProcess

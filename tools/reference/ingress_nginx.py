@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from meshd.config.model.nginx.support import ANNOTATIONS, DIRECTIVES, FLAGS, KEYS, Entry, Support
+from meshd.features.nginx.model.support import ANNOTATIONS, DIRECTIVES, FLAGS, KEYS, Entry, Support
 
 HEAD = """# All annotations, keys, flags and directives of ingress-nginx
 

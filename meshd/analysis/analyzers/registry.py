@@ -68,6 +68,7 @@ from meshd.config.kinds.problems import Level
 from meshd.config.model.codes import CONFIG_CODES, Code
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import Document
+from meshd.features import load_parts
 
 MODULES: Final = (
     ambient,
@@ -117,6 +118,7 @@ MODULES: Final = (
     istio_telemetry,
     virtual_services,
     webhooks,
+    *load_parts("analyzers"),
 )
 """The modules with analyzers. Their order does not change the order of findings."""
 

@@ -28,6 +28,7 @@ from meshd.analysis.explain.decision import (
 from meshd.analysis.explain.request import Call, Protocol, Tls
 from meshd.caches import put_or_reset
 from meshd.errors import ProtocolError
+from meshd.features import load_part
 from meshd.net.abc import TlsInfo
 from meshd.net.address import Address
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
@@ -36,7 +37,6 @@ from meshd.policy.chain import build_connection_filters, build_filters, registra
 from meshd.policy.context import FilterContext, filter_step
 from meshd.policy.cors import ALLOW_ORIGIN, ORIGIN, CrossOrigin
 from meshd.policy.https_redirect import MissingRoute
-from meshd.policy.nginx.client import ClientFinder
 from meshd.policy.rewrites import REDIRECT_STATUSES
 from meshd.protocol.snapshot.addresses import VIRTUAL_PREFIX, canonical_ip, virtual_addresses
 from meshd.protocol.snapshot.chains import (
@@ -394,7 +394,7 @@ def _early_reply(
     if manager.records_headers and manager.filters:
         first, _ = _find_route(snapshot, manager, exchange.request, decision, lambda _step: None, select=select)
         _set_route(exchange, first)
-        ClientFinder().request(exchange)
+        load_part("nginx", "client_finder")().request(exchange)
     early = list(filter(_precedes_routing, manager.filters))
     reply = None
     first_group = [each for each in early if isinstance(each, LocalSites | HeaderPolicies)]

@@ -45,7 +45,6 @@ from meshd.config.kinds.registry import (
 from meshd.config.kinds.security import ALL_SPELLINGS, DRY_RUN
 from meshd.config.model.mixer.rules import CHECKING_KINDS, PERMISSION_DENIED
 from meshd.config.model.unsupported.ingress import RefusalScope, annotation_scopes
-from meshd.config.model.unsupported.nginx_controller import belongs_to_controller, protecting_keys
 from meshd.config.model.unsupported.parts import ACCEPT_UNENFORCED, REFUSAL_BODY, REFUSAL_STATUS
 from meshd.config.model.unsupported.targets import name_with_section
 from meshd.config.validation.cost import LIMITS, check_cost
@@ -55,6 +54,7 @@ from meshd.config.validation.selectors import TARGETS
 from meshd.config.yaml.document import Document, Key, Path
 from meshd.config.yaml.loader import ENVELOPE, Loader, LoadResult
 from meshd.config.yaml.positions import Positions
+from meshd.features import FEATURES, load_part
 from meshd.grouping import grouped
 from meshd.text import similar_names
 
@@ -185,7 +185,7 @@ def _nginx_settings(loaded: LoadResult, key: Key, value: Mapping[str, Any]) -> D
     """The protections in an invalid ConfigMap of ingress-nginx. Its values may lack their quotes."""
     labels = Map({str(name): str(each) for name, each in _fields(value["metadata"].get("labels")).items()})
     data = {str(name): str(each) for name, each in _fields(value.get("data")).items()}
-    keys = protecting_keys(data) if belongs_to_controller(key.name, labels) else ()
+    keys = load_part("nginx", "protecting_settings")(key.name, labels, data) if "nginx" in FEATURES else ()
     resource = ConfigMap(Map({each: data[each] for each in keys}))
     return attrs.evolve(_untyped_substitute(loaded, {}), resource=resource, labels=labels) if keys else None
 

@@ -46,9 +46,9 @@ from meshd.config.model.discovery.workloads import Backend, Backends
 from meshd.config.model.gateway_api.conversion import translate
 from meshd.config.model.gateway_api.infrastructure import account, is_deployed
 from meshd.config.model.hosts import is_visible
+from meshd.config.model.ingresses import Conversion, Converter, NginxIngresses, unserved_ingresses
 from meshd.config.model.intercepts import InterceptLease, open_namespaces, read_leases
 from meshd.config.model.mixer.rules import MIXER_POLICY_KINDS, Mixer
-from meshd.config.model.nginx.result import Conversion, NginxIngresses
 from meshd.config.model.proxy import Groups
 from meshd.config.model.resource import NamedResource, Resource
 from meshd.config.model.routing import ingress
@@ -60,13 +60,13 @@ from meshd.config.model.unsupported.policies import selected_gateway
 from meshd.config.model.unsupported.search import ENVOY_FILTER, ENVOY_KINDS, POLICIES, find_refusals
 from meshd.config.model.unsupported.targets import Targets
 from meshd.config.yaml.document import PUBLISHED_ANNOTATION, SERVICE_ANNOTATION, Document, Key
+from meshd.features import FEATURES, load_part
 from meshd.incremental.dataflow import Input, Query, Record
 from meshd.incremental.lists import ListMapper
 from meshd.incremental.persistent import Chunks, SortedMap, difference
 
 if TYPE_CHECKING:
     from meshd.certs.acme.snapshot import OrderedCertificates
-    from meshd.config.model.nginx.groups import NginxConverter
     from meshd.config.model.patches.raw import RawResource
     from meshd.config.model.patches.translation import EnvoyFilter
 
@@ -362,7 +362,7 @@ class MeshBuilder:
         self._rules: Mesh | None = None
         self._networks = Networks()
         self._announcements: tuple[Announcement, ...] = ()
-        self._nginx: NginxConverter | None = None
+        self._nginx: Converter | None = None
         self._pods: SortedMap[tuple[str, str, str], Document] | None = None
 
     def copy(self) -> MeshBuilder:
@@ -426,10 +426,9 @@ class MeshBuilder:
         if config.ingressNginx is None:
             self._nginx = None
             return Conversion()
-        # Most meshes do not need this module.
-        from meshd.config.model.nginx.groups import NginxConverter
-
-        self._nginx = self._nginx or NginxConverter()
+        if "nginx" not in FEATURES:
+            return unserved_ingresses(index.ingresses, config)
+        self._nginx = self._nginx or load_part("nginx", "converter")()
         return self._nginx.convert(index.ingresses, index.kinds, services, config, self._lists)
 
     def _update_pods(self, changed: Mapping[Key, tuple[Document | None, Document | None]]) -> None:

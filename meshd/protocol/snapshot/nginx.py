@@ -1,6 +1,6 @@
 """The settings of one path of an Ingress for ingress-nginx. nginx calls this a location. Pure values.
 
-A *template* is a text with nginx's variables, such as ``$host`` (``policy/nginx/variables.py``).
+A *template* is a text with nginx's variables, such as ``$host`` (``features/nginx/filters/variables.py``).
 A *pattern* is a regular expression for ``pcre.py``.
 """
 

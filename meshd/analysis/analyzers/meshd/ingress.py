@@ -1,11 +1,9 @@
-"""Ingresses without a class, backend or Secret, with the path of an older one, or with settings without effect. Pure."""
+"""Ingresses without a class, backend or Secret, or with the path of an older one. Pure."""
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterable, Iterator, Mapping
-from typing import Any, Final, cast
-
-import attrs
+from collections.abc import Hashable, Iterable, Iterator
+from typing import Any, Final
 
 from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, finding_of, for_each
 from meshd.analysis.analyzers.fields import (
@@ -19,17 +17,13 @@ from meshd.analysis.analyzers.istio.virtual_services import NOT_FOUND
 from meshd.analysis.analyzers.meshd.certificates import has_secret
 from meshd.analysis.analyzers.meshd.gateway_api import NOT_REACHABLE, has_other_ports
 from meshd.analysis.analyzers.meshd.gateways import SHADOWED_AT_GATEWAY
-from meshd.analysis.analyzers.typos import Names
-from meshd.config.kinds.fields import TRUE, UntypedResource, look_up
+from meshd.config.kinds.fields import UntypedResource, look_up
 from meshd.config.kinds.mesh.config import IngressNginxController
 from meshd.config.kinds.problems import Level, MissingKind, MissingTarget, Problem
 from meshd.config.kinds.registry import INGRESS
 from meshd.config.model.codes import Code
 from meshd.config.model.findings import Finding
 from meshd.config.model.hosts import service_host
-from meshd.config.model.nginx.annotations import Annotations
-from meshd.config.model.nginx.support import ANNOTATIONS
-from meshd.config.model.nginx.unused import HOST_WIDE_ANNOTATIONS, ignored_by_canary, protects, unused_annotations
 from meshd.config.model.routing.ingress import (
     CLASS,
     CONTROLLER,
@@ -38,10 +32,7 @@ from meshd.config.model.routing.ingress import (
     nginx_controller,
     serves_ingress,
 )
-from meshd.config.model.settings import ROOT_NAMESPACE
-from meshd.config.model.unsupported.ingress import RefusalScope, annotation_scopes
 from meshd.config.yaml.document import Document
-from meshd.protocol.snapshot.nginx import NginxLocation
 
 NO_CLASS: Final = Code(
     "MD0071",
@@ -50,122 +41,13 @@ NO_CLASS: Final = Code(
     "The IngressClass of an Ingress does not exist, so no gateway serves the Ingress.",
     "Correct ingressClassName, or create the IngressClass with the controller istio.io/ingress-controller.",
 )
-ADDRESS_FROM_CLIENT: Final = Code(
-    "MD0252",
-    "AddressListTrustsClient",
-    Level.WARNING,
-    "An Ingress of ingress-nginx, or a policy of its gateway, checks the client's address, but the controller's "
-    "settings accept `x-forwarded-for` from "
-    "every sender. As with nginx, a client can pass the list by naming another address in this header.",
-    "Set `proxy-real-ip-cidr` in the controller's ConfigMap to the addresses of your load balancers. Suppress the finding "
-    "if they replace the header, or if the gateway has its own `numTrustedProxies`.",
-)
 
 
-OTHER_PREFIX: Final = Code(
-    "MD0267",
-    "AnnotationPrefixIgnored",
-    Level.WARNING,
-    "An Ingress of ingress-nginx has a protecting annotation with a prefix that its controller does not read, such as "
-    "the old `ingress.kubernetes.io`. As with nginx, requests pass without this check.",
-    "Use the prefix of the controller, which is `nginx.ingress.kubernetes.io` by default.",
-)
-UNUSED_ANNOTATION: Final = Code(
-    "MD0268",
-    "AnnotationWithoutEffect",
-    Level.WARNING,
-    "An annotation of an Ingress of ingress-nginx has no effect: its name is unknown, it needs another annotation, "
-    "it is on a canary, or it only tunes nginx. The level is Info unless it is or resembles a security setting.",
-    "Correct its name, add what the message names, or remove it.",
-)
-_NGINX_PREFIXES: Final = ("ingress.kubernetes.io", "nginx.ingress.kubernetes.io")
-_KNOWN_ANNOTATIONS: Final = Names(ANNOTATIONS)
-
-
-def _controller_of(context: AnalyzerContext, document: Document) -> IngressNginxController | None:
+def serving_controller(context: AnalyzerContext, document: Document) -> IngressNginxController | None:
     """The controller of ingress-nginx as which the mesh serves an Ingress."""
     if document.key.group != INGRESS:
         return None
     return nginx_controller(document, controllers(context.kind("IngressClass", INGRESS)), context.mesh.config)
-
-
-@analyzer("meshd.IngressPrefixes", "the controller of an Ingress reads its protecting annotations", OTHER_PREFIX)
-@for_each("Ingress")
-def ignored_annotations(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
-    """Finds protecting annotations that have no counterpart with the controller's prefix."""
-    scopes = annotation_scopes(document.annotations) if document.key.group == INGRESS else ()
-    names = [name for name, scope in scopes if scope is not RefusalScope.NOTHING and name.startswith(_NGINX_PREFIXES)]
-    if not names:
-        return
-    controller = _controller_of(context, document)
-    if controller is None:
-        return
-    for name in names:
-        meant = f"{controller.annotationsPrefix}/{name.partition('/')[2]}"
-        if meant not in document.annotations:
-            message = f"the controller ignores {name}, so requests pass without this check; write {meant}"
-            yield OTHER_PREFIX.problem(("metadata", "annotations", name), message)
-
-
-@analyzer("meshd.IngressAnnotations", "the annotations of ingress-nginx have an effect", UNUSED_ANNOTATION)
-@for_each("Ingress")
-def annotations_without_effect(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
-    """Finds annotations with the controller's prefix that change nothing. For other classes, all are unsupported."""
-    controller = _controller_of(context, document) if document.annotations else None
-    if controller is None:
-        return
-    prefix = f"{controller.annotationsPrefix}/"
-    declared = _declared(document, prefix)
-    reasons = _lost_to_older_ingresses(context, document, controller)
-    reasons |= unused_annotations(declared, controller, has_rules=bool(document.resource.get("spec", "rules")))
-    for name, reason in sorted(reasons.items()):
-        message = f"{prefix}{name} has no effect: {reason}"
-        similar = _KNOWN_ANNOTATIONS.misspelt_as(name)
-        if similar:
-            message += f"; it knows {similar}"
-        is_protection = protects(name, declared[name]) or protects(similar, declared[name])
-        if is_protection and ignored_by_canary(name, declared):
-            # Tools for canary releases copy all annotations, and those of the main Ingress apply to the canary too.
-            is_protection = not _main_ingresses_have(context, document, prefix, name)
-        level = Level.WARNING if is_protection else Level.INFO
-        yield UNUSED_ANNOTATION.problem(("metadata", "annotations", prefix + name), message, level=level)
-
-
-def _declared(document: Document, prefix: str) -> Mapping[str, str]:
-    return Annotations(document, document.annotations, prefix, {}).declared
-
-
-def _main_ingresses_have(context: AnalyzerContext, canary: Document, prefix: str, name: str) -> bool:
-    """Whether the Ingresses with the paths of a canary have the same value for an annotation."""
-    by_path = context.by(_by_path, UntypedResource)
-    others = [_declared(ingress, prefix) for key in _by_path(canary) for ingress in by_path.get(key)]
-    values = {declared.get(name) for declared in others if declared.get("canary") not in TRUE}
-    return values == {_declared(canary, prefix)[name]}
-
-
-def _by_host_wide_annotation(document: Document) -> Iterable[Hashable]:
-    if (document.key.group, document.kind) != (INGRESS, "Ingress"):
-        return ()
-    names = [name for name in document.annotations if name.partition("/")[2] in HOST_WIDE_ANNOTATIONS]
-    return dict.fromkeys((host, name) for name in names for _, host, _ in ingress_paths(document))
-
-
-def _lost_to_older_ingresses(
-    context: AnalyzerContext, document: Document, controller: IngressNginxController
-) -> dict[str, str]:
-    """The annotations that apply to a whole host, for which an older Ingress has another value."""
-    reasons: dict[str, str] = {}
-    for key in _by_host_wide_annotation(document):
-        host, name = cast("tuple[str, str]", key)
-        prefix, _, short_name = name.partition("/")
-        competing = [document]
-        for other in context.by(_by_host_wide_annotation, UntypedResource).get(key):
-            if other.annotations[name] and _controller_of(context, other) == controller:
-                competing.append(other)
-        oldest = min(competing, key=lambda ingress: ingress.age_key)
-        if prefix == controller.annotationsPrefix and oldest.annotations[name] != document.annotations[name]:
-            reasons[short_name] = f"{oldest.key} has another value for {host}, and is older (or first by name)"
-    return reasons
 
 
 @analyzer("meshd.IngressClasses", "the classes of Ingresses exist", NO_CLASS)
@@ -229,7 +111,7 @@ def _check_port(context: AnalyzerContext, document: Document, backend: IngressBa
 
 def is_for_nginx(context: AnalyzerContext, document: Document) -> bool:
     """Whether ingress-nginx, or the mesh in its place, serves an Ingress. It also accepts a Service's targetPort."""
-    if _controller_of(context, document) is not None:
+    if serving_controller(context, document) is not None:
         return True
     name = str(document.annotations.get(CLASS) or document.resource.get("spec", "ingressClassName"))
     classes = controllers(context.kind("IngressClass", INGRESS))
@@ -262,7 +144,8 @@ def _path_key(host: str, entry: Any) -> Hashable:
     return host, str(look_up(entry, "path")), str(look_up(entry, "pathType"))
 
 
-def _by_path(document: Document) -> Iterable[Hashable]:
+def by_host_and_path(document: Document) -> Iterable[Hashable]:
+    """The keys of an Ingress in an index."""
     is_ingress = (document.key.group, document.kind) == (INGRESS, "Ingress")
     return [_path_key(host, entry) for _, host, entry in ingress_paths(document)] if is_ingress else ()
 
@@ -271,7 +154,7 @@ def _by_path(document: Document) -> Iterable[Hashable]:
 def shadowed_paths(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds paths that an older Ingress also has for the same host."""
     owners: dict[Hashable, Document] = {}
-    sharing = (each for each in context.by(_by_path, UntypedResource).shared() if _follows_istio(context, each))
+    sharing = (each for each in context.by(by_host_and_path, UntypedResource).shared() if _follows_istio(context, each))
     for document in sorted(sharing, key=lambda each: each.age_key):
         for path, host, entry in ingress_paths(document):
             owner = owners.setdefault(_path_key(host, entry), document)
@@ -281,56 +164,3 @@ def shadowed_paths(context: AnalyzerContext) -> Iterable[Finding]:
                     "use another path, or remove one of them"
                 )
                 yield finding_of(document, SHADOWED_AT_GATEWAY.problem(path, message))
-
-
-def _trusts_clients(location: NginxLocation) -> bool:
-    """Load balancers append to ``x-forwarded-for``, so its first entry is the client's. They replace other headers."""
-    forwarding = location.forwarding
-    return (
-        "x-forwarded-for" in forwarding.address_headers and "0.0.0.0/0" in forwarding.trusted and forwarding.recursive
-    )
-
-
-def _has_address_list(location: NginxLocation) -> bool:
-    blocks = {*location.allowed, *location.denied, *(block for _, block in location.address_rules)}
-    return not blocks <= {"all", "0.0.0.0/0", "::/0"}
-
-
-def _reads_client_address(value: Any) -> bool:
-    """Whether any field of a policy names ``remote.ip`` or has ``remoteIpBlocks``."""
-    if isinstance(value, tuple):
-        return any(map(_reads_client_address, value))
-    if not attrs.has(type(value)):
-        return bool(value == "remote.ip")
-    fields = attrs.asdict(value, recurse=False)
-    has_blocks = fields.get("remoteIpBlocks") or fields.get("notRemoteIpBlocks")
-    return bool(has_blocks) or _reads_client_address(tuple(fields.values()))
-
-
-def _is_gateway_policy(document: Document) -> bool:
-    if document.kind not in {"AuthorizationPolicy", "AccessList", "Password", "RateLimit", "Quota", "Adapter"}:
-        return False
-    labels = getattr(getattr(document.resource, "selector", None), "matchLabels", ())
-    return document.namespace == ROOT_NAMESPACE or "istio" in labels
-
-
-@analyzer("meshd.IngressAddressLists", "clients cannot choose the address that an Ingress checks", ADDRESS_FROM_CLIENT)
-def lists_that_trust_clients(context: AnalyzerContext) -> Iterable[Finding]:
-    """Finds address lists behind ``use-forwarded-headers`` or ``enable-real-ip`` without ``proxy-real-ip-cidr``."""
-    config = context.mesh.config
-    topology = config.defaultConfig.gatewayTopology
-    if config.ingressNginx is None or (topology is not None and topology.numTrustedProxies):
-        return
-    locations = (each.location for route in context.mesh.virtual_services for each in route.http_additions)
-    trusting = list(filter(_trusts_clients, filter(None, locations)))
-    if not trusting:
-        return
-    affected = {location.resource for location in trusting if _has_address_list(location)}
-    message = (
-        "a client can pass the address list of this {} with its own x-forwarded-for header: set "
-        "proxy-real-ip-cidr in the controller's ConfigMap to the addresses of your load balancers"
-    )
-    for document in context.documents:
-        is_policy = _is_gateway_policy(document) and _reads_client_address(document.resource)
-        if is_policy or str(document.key) in affected:
-            yield finding_of(document, ADDRESS_FROM_CLIENT.problem(("metadata",), message.format(document.kind)))

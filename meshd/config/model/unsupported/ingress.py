@@ -15,7 +15,6 @@ from typing import Final
 
 from meshd.config.kinds.fields import StringMatch, look_up, look_up_list
 from meshd.config.kinds.networking.virtual_service import HTTPBody, HTTPDirectResponse, HTTPRoute
-from meshd.config.model.nginx.support import DIRECTIVES, UNKNOWN
 from meshd.config.model.unsupported.parts import (
     REFUSAL_BODY,
     REFUSAL_STATUS,
@@ -26,6 +25,7 @@ from meshd.config.model.unsupported.parts import (
 )
 from meshd.config.validation.fields import check_regex
 from meshd.config.yaml.document import Document
+from meshd.features import FEATURES, load_part
 
 REPLACEMENT: Final = "an AuthorizationPolicy, an AccessList or a Gateway with client certificates"
 
@@ -178,9 +178,13 @@ def _snippet_protects(snippet: str) -> bool:
     for word in _SNIPPET_WORD.findall(snippet):
         if word.startswith("#"):
             continue
-        if word == "{" or (
-            is_name and word != ";" and DIRECTIVES.get(word, UNKNOWN).protects and word not in _HEADER_DIRECTIVES
-        ):
+        if word == "{" or (is_name and word != ";" and not _is_harmless_directive(word)):
             return True
         is_name = word == ";"
     return False
+
+
+def _is_harmless_directive(name: str) -> bool:
+    if name in _HEADER_DIRECTIVES:
+        return True
+    return "nginx" in FEATURES and not load_part("nginx", "directive_protects")(name)

@@ -21,7 +21,6 @@ from meshd.config.model.discovery.clusters import is_remote_cluster_secret
 from meshd.config.model.findings import CANNOT_BE_READ, Finding
 from meshd.config.model.gateway_api.infrastructure import CLASS_DEFAULTS
 from meshd.config.model.gateway_api.own_proxies import PARAMETERS
-from meshd.config.model.unsupported.nginx_controller import is_read_by_controller
 from meshd.config.yaml.document import Key, Origin
 from meshd.config.yaml.loader import ObjectLoader
 from meshd.control.sources.kubernetes.conversion import (
@@ -36,6 +35,7 @@ from meshd.control.sources.kubernetes.conversion import (
 )
 from meshd.control.sources.kubernetes.kinds import Family, Resource
 from meshd.control.store.plan import digest_of
+from meshd.features import FEATURES, load_part
 from meshd.incremental.persistent import ChunkCache, SortedMap, changed_keys
 from meshd.net.owners import report_resource_bug
 
@@ -102,7 +102,7 @@ def is_relevant_object(kind: str, value: Mapping[str, Any]) -> bool:
     name, labels = str(metadata.get("name")), metadata.get("labels") or {}
     return (
         holds_settings(name)
-        or is_read_by_controller(name, labels)
+        or ("nginx" in FEATURES and load_part("nginx", "reads_config_map")(name, labels))
         or CLASS_DEFAULTS in labels
         or not USED_CONFIG_MAP_KEYS.isdisjoint(data)
     )

@@ -73,7 +73,7 @@ class BodyBuffers:
     def installed(self) -> Iterator[None]:
         with (
             patch("meshd.proxy.http.spool.PIECE_SIZE", self._buffers.spool_piece_size),
-            patch("meshd.policy.nginx.block.SpoolSpace", lambda: self._spool_space),
+            patch("meshd.features.nginx.filters.block.SpoolSpace", lambda: self._spool_space),
             patch("meshd.proxy.http.subrequests.MirrorBuffer", lambda _size: self._mirror_buffer),
         ):
             yield
