@@ -33,7 +33,7 @@ PROTOCOL = "protocol.snapshot protocol.messages"
 EXCHANGE = f"request net net.http {PROTOCOL}"
 KINDS = "config.kinds config.yaml config.extensions"
 MODEL = f"{KINDS} config.model config.validation config.documents {PROTOCOL}"
-LANGUAGES = "policy policy.mixer.language telemetry.cel"
+LANGUAGES = "policy policy.language telemetry.cel"
 PARTS = {
     **dict.fromkeys(EVERYWHERE.split(), ""),
     "children": "net",
@@ -54,7 +54,7 @@ PARTS = {
     "telemetry.cel": "protocol.snapshot",
     "telemetry": f"{EXCHANGE} certs telemetry.cel net.grpc net.protobuf",
     "telemetry.calls": f"{EXCHANGE} telemetry",
-    "policy.mixer.language": "net.protobuf protocol.snapshot",
+    "policy.language": "net.protobuf protocol.snapshot",
     "policy": f"{EXCHANGE} {LANGUAGES} telemetry certs net.grpc net.protobuf net.clients",
     "config.kinds": KINDS,
     "config.yaml": KINDS,
@@ -95,6 +95,15 @@ FEATURE_PARTS = {
     "nginx.model": "config.model",
     "nginx.filters": "policy",
     "nginx.analyzers": "analysis.analyzers",
+    "mixer": "config.model",
+    "mixer.kinds": "config.kinds",
+    "mixer.validation": "config.validation",
+    "mixer.compiler": "config.compiler",
+    "mixer.migration": "config.migration",
+    "mixer.language": "policy.language",
+    "mixer.filters": "policy",
+    "mixer.analyzers": "analysis.analyzers",
+    "mixer.cli": "cli",
 }
 
 # A pure module gets the results of these modules as arguments.
@@ -143,7 +152,6 @@ COSTLY_IN_PROXY = {
     "meshd.proxy.http.subrequests": 2066,
     "meshd.policy.error_pages": 1993,
     "meshd.protocol.snapshot.filters": 1973,
-    "meshd.policy.mixer.observer": 842,
     "meshd.net.http.h2.client": 728,
     "meshd.net.http.h2.connection": 631,
     "meshd.proxy.services": 199,

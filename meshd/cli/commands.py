@@ -95,8 +95,6 @@ _CORE_GROUPS: Final[Mapping[str, Mapping[str, Entry]]] = {
         "create-remote-secret": Entry(
             "remote_secret:create_remote_secret", "Give other Kubernetes clusters access to this one"
         ),
-        "convert": Entry("convert:convert", "Convert an IstioOperator or Mixer policies"),
-        "eval": Entry("eval.command:evaluate", "Evaluate an Istio 1.4 Mixer expression"),
         "state": Entry("state:app", "Copy shared state to or from etcd or Kubernetes"),
         "bug-report": Entry("bug_report.command:bug_report", "Collect diagnostics for a bug report"),
         "completion": Entry("completion:completion", "Print the shell completion script"),

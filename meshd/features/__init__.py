@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from importlib import import_module
+from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
 from meshd.errors import ConfigError
@@ -33,7 +34,8 @@ class Feature(NamedTuple):
     parts: Mapping[str, str]
     """The core loads these parts of every feature that has them:
 
-    * ``kinds``: its ``Extension`` values (``config/extensions/abc.py``)
+    * ``kinds``: its kinds (``config/extensions/registry.py``)
+    * ``validators``: the function that validates each of them (``config/validation/registry.py``)
     * ``analyzers``: a module with analyzers (``analysis/analyzers/registry.py``)
     * ``control``: a function that adds it to a control plane (``app/control/features.py``)
 
@@ -70,6 +72,25 @@ FEATURES: Final[Mapping[str, Feature]] = {
             "client_finder": "filters.client:ClientFinder",
         },
     ),
+    "mixer": Feature(
+        commands=(
+            Command("convert", "cli.convert:convert", "Convert an IstioOperator or Mixer policies", "state"),
+            Command("eval", "cli.eval:evaluate", "Evaluate an Istio 1.4 Mixer expression", "state"),
+        ),
+        parts={
+            "kinds": "kinds:KINDS",
+            "validators": "validation:VALIDATORS",
+            "analyzers": "analyzers",
+            "rule_substitutes": "substitutes:rule_substitutes",
+            "handler_substitutes": "substitutes:handler_substitutes",
+            "model": "model.rules:Mixer.of",
+            "rules": "compiler:compile_mixer",
+            "reports": "compiler:compile_reports",
+            "clusters": "compiler:compile_adapter_clusters",
+            "filter": "filters.filter:make_mixer_filter",
+            "observer": "filters.observer:observer_of",
+        },
+    ),
 }
 """The features by the names of their packages."""
 
@@ -84,7 +105,7 @@ def load_part(feature: str, part: str) -> Any:
         raise ConfigError(f"this build of meshd lacks the feature {feature!r}: install a complete release")
     module_name, _, name = FEATURES[feature].parts[part].partition(":")
     module = import_module(f"{__name__}.{feature}.{module_name}")
-    return getattr(module, name) if name else module
+    return attrgetter(name)(module) if name else module
 
 
 def load_parts(part: str) -> list[Any]:

@@ -167,9 +167,7 @@ def quota(specification: Quotas, context: FilterContext) -> AnyFilter:
 
 
 def mixer(specification: MixerRules, context: FilterContext) -> AnyFilter:
-    from meshd.policy.mixer.filter import make_mixer_filter
-
-    return make_mixer_filter(specification, context)
+    return _feature_filter("mixer", specification, context)
 
 
 def adapter(specification: Adapter, context: FilterContext) -> AnyFilter:

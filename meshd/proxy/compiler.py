@@ -245,10 +245,7 @@ def _route_observers(router: Router, services: Services | None) -> Iterator[Obse
 def _mixer_observers(snapshot: Snapshot) -> Iterator[Observer]:
     """The observer for the rules of Istio 1.4 (Mixer)."""
     if snapshot.telemetry.mixer is not None:
-        # Few proxies have such rules.
-        from meshd.policy.mixer.observer import observer_of
-
-        yield observer_of(snapshot.telemetry.mixer)
+        yield load_part("mixer", "observer")(snapshot.telemetry.mixer)
 
 
 def _outbound_by_port(listeners: Iterable[Listener]) -> dict[int, tuple[Listener, ...]]:

@@ -1,4 +1,4 @@
-"""Protocol buffers' bytes. What others read of them: ``tests/policy/mixer/language/test_protobuf.py``, ``tests/telemetry/tracing``."""
+"""Protocol buffers' bytes. What others read of them: ``tests/features/mixer/language/test_protobuf.py``, ``tests/telemetry/tracing``."""
 
 from __future__ import annotations
 

@@ -12,11 +12,11 @@ import yaml
 
 from meshd import __version__
 from meshd.config.kinds.containers import DEFAULT_RESOURCES, GATEWAY_RESOURCES, parse_resources, requests_above_limit
-from meshd.config.migration.converter import Text
-from meshd.config.migration.operator.resources import CONTROL_RESOURCES
-from meshd.config.migration.operator.values import convert_to_values
 from meshd.control.kubernetes.injection.pod import Sidecar, inject
 from meshd.control.sources.kubernetes.cache import CHART_ANNOTATION, CHART_REMOVAL_DELAY
+from meshd.features.mixer.migration.converter import Text
+from meshd.features.mixer.migration.operator.resources import CONTROL_RESOURCES
+from meshd.features.mixer.migration.operator.values import convert_to_values
 from tests.support.servers.node import blocks
 from tests.support.system.paths import DOCS
 from tests.support.system.programs import run_command

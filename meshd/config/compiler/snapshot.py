@@ -19,6 +19,7 @@ from meshd.config.compiler.ambient import (
     pod_addresses,
     with_pod_addresses,
 )
+from meshd.config.compiler.clusters import ExtraClusters
 from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.endpoint_updates import StaticOutbound, complete_outbound
 from meshd.config.compiler.excerpts import separate_excerpt
@@ -35,7 +36,6 @@ from meshd.config.compiler.policies.callers import CallerCheck, caller_checks, w
 from meshd.config.compiler.policies.ext_authz import CompiledAuthorizers, compile_external_authorization
 from meshd.config.compiler.policies.extensions import compile_extensions
 from meshd.config.compiler.policies.issuers import with_issuer_clusters
-from meshd.config.compiler.policies.mixer import compile_adapter_clusters, compile_mixer, compile_reports
 from meshd.config.compiler.policies.selection import mention_labels
 from meshd.config.compiler.policies.waypoints import WaypointPolicies, authorizations, policies_by_port, telemetries_of
 from meshd.config.compiler.policies.ztunnel import as_in_ztunnel
@@ -58,6 +58,7 @@ from meshd.config.model.proxy import ProxyAttributes, peer_of, probe_of, with_wo
 from meshd.config.model.routing.scope import policy_of
 from meshd.config.model.secrets import acme_grants, may_have_key
 from meshd.config.model.unsupported.parts import UNKNOWN_HOSTS, TrafficRefusal
+from meshd.features import load_part
 from meshd.protocol.snapshot.cluster import Cluster, by_cluster, by_name
 from meshd.protocol.snapshot.differences import Difference
 from meshd.protocol.snapshot.encoder import OwnPlace, SnapshotHalf, join, merge_halves
@@ -469,7 +470,7 @@ def _compile_policies(
         tokens=verifies,
         attached=tuple(dict.fromkeys(policy for each in attached for policy in each.extensions)),
     )
-    mixer = compile_mixer(view)
+    mixer: MixerRules | None = load_part("mixer", "rules")(view) if _has_mixer_rules(view) else None
     policy_filters = sorted(extensions.http if mixer is None else (*extensions.http, mixer), key=_filter_position)
     reroutes = any(getattr(each, "reroute", False) for each in (tokens, *extensions.http))
     all_policies = dict.fromkeys((*policies, *(policy for each in attached for policy in each.authorization)))
@@ -488,6 +489,11 @@ def _compile_policies(
         clusters=(*authorizers.clusters, *extensions.clusters, *(one for each in issuers for one in each.clusters)),
         endpoints=(*authorizers.endpoints, *extensions.endpoints, *(one for each in issuers for one in each.endpoints)),
     )
+
+
+def _has_mixer_rules(view: ProxyView) -> bool:
+    mixer = view.mesh.mixer
+    return mixer is not None and bool(mixer.rules)
 
 
 def _filter_position(specification: FilterSpec) -> int:
@@ -509,7 +515,8 @@ def _assemble(
     """Sort the proxy's own part into canonical order."""
     scope, tables = view.scope, part.tables
     ordered = _sort_listeners(part.listeners)
-    adapters = compile_adapter_clusters(view)
+    has_mixer = _has_mixer_rules(view)
+    adapters: ExtraClusters = load_part("mixer", "clusters")(view) if has_mixer else ExtraClusters((), ())
     telemetries = telemetries_of(view)
     logs, collectors = resolve_collectors(view, compile_access_logs(telemetries, view.config))
     proxy_clusters = by_name(
@@ -517,7 +524,7 @@ def _assemble(
     )
     proxy_clusters = proxy_clusters if view.is_gateway else with_reasons(proxy_clusters, view.mesh.health_problems)
     node = peer_of(dict(scope.labels), workload=scope.name, namespace=scope.namespace, principal=scope.identity)
-    if view.mesh.mixer.rules or mention_labels(view.mesh.telemetries):
+    if has_mixer or mention_labels(view.mesh.telemetries):
         node = attrs.evolve(node, labels=scope.labels)
     return Snapshot(
         listeners=ordered,
@@ -527,7 +534,7 @@ def _assemble(
         telemetry=Telemetry(
             node=node,
             access_log=access_log(view.own_config),
-            mixer=compile_reports(view),
+            mixer=load_part("mixer", "reports")(view) if has_mixer else None,
             measures=compile_measures(telemetries, view.config, _attributes(view) if telemetries else ()),
             access_logs=logs,
             served=compile_served_ports(view),

@@ -43,7 +43,6 @@ from meshd.config.kinds.registry import (
     is_attached_kind,
 )
 from meshd.config.kinds.security import ALL_SPELLINGS, DRY_RUN
-from meshd.config.model.mixer.rules import CHECKING_KINDS, PERMISSION_DENIED
 from meshd.config.model.unsupported.ingress import RefusalScope, annotation_scopes
 from meshd.config.model.unsupported.parts import ACCEPT_UNENFORCED, REFUSAL_BODY, REFUSAL_STATUS
 from meshd.config.model.unsupported.targets import name_with_section
@@ -366,25 +365,10 @@ def _route_substitutes(field: str, match: str, refusal: Spec, spec: Spec, error_
     yield {**spec, field: [refusal]}
 
 
-def _mixer_rule(spec: Spec, _paths: set[Path]) -> Iterator[Spec]:
-    """The actions of a rule, for all requests if its condition has an error."""
-    listed = spec.get("actions")
-    actions = [
-        {"handler": each["handler"], "instances": each.get("instances") or ["missing"]}
-        for each in map(_fields, listed if isinstance(listed, list) else ())
-        if isinstance(each.get("handler"), str)
-    ]
-    yield {"match": spec.get("match"), "actions": actions}
-    yield {"actions": actions}
-
-
-def _mixer_handler(spec: Spec, _paths: set[Path]) -> Iterator[Spec]:
-    """A handler that refuses every request, instead of one that refuses some."""
-    if _text(spec.get("compiledAdapter")) in CHECKING_KINDS:
-        status = {"code": PERMISSION_DENIED, "message": "this handler is invalid or not supported"}
-        yield {"compiledAdapter": "denier", "params": {"status": status}}
-
-
+_MIXER_SUBSTITUTES: Final = {
+    (MIXER, "rule"): lambda spec, _paths: load_part("mixer", "rule_substitutes")(spec),
+    (MIXER, "handler"): lambda spec, _paths: load_part("mixer", "handler_substitutes")(spec),
+}
 _SUBSTITUTES: Final[Mapping[tuple[str, str], Callable[[Spec, set[Path]], Iterator[Spec]]]] = {
     (SECURITY, "AuthorizationPolicy"): _authorization_substitutes,
     (SECURITY, "PeerAuthentication"): _mtls_substitutes,
@@ -396,8 +380,7 @@ _SUBSTITUTES: Final[Mapping[tuple[str, str], Callable[[Spec, set[Path]], Iterato
     ),
     (GATEWAY_API, "HTTPRoute"): partial(_route_substitutes, "rules", "matches", {}),
     (GATEWAY_API, "GRPCRoute"): partial(_route_substitutes, "rules", "matches", {}),
-    (MIXER, "rule"): _mixer_rule,
-    (MIXER, "handler"): _mixer_handler,
+    **(_MIXER_SUBSTITUTES if "mixer" in FEATURES else {}),
 }
 _UNTYPED_KINDS: Final = frozenset(
     {

@@ -18,6 +18,7 @@ from meshd.config.extensions import (
     workload_identity,
 )
 from meshd.config.kinds.registry import ISTIO_KINDS, KUBERNETES_KINDS, MESHD, Kind
+from meshd.features import load_parts
 
 MESHD_KINDS: Final = (
     rate_limit.EXTENSION,
@@ -35,9 +36,13 @@ POLICY_KINDS: Final = tuple(each for each in MESHD_KINDS if each.compile is not 
 ACCESS_KINDS: Final = tuple((MESHD, each.name) for each in MESHD_KINDS if each.protects)
 """The kinds that decide about access, by group and name."""
 
+_FEATURE_KINDS: Final[tuple[Kind, ...]] = tuple(kind for kinds in load_parts("kinds") for kind in kinds)
+
 KINDS: Final = (
     *ISTIO_KINDS,
+    *(kind for kind in _FEATURE_KINDS if kind.group != MESHD),
     *(Kind(MESHD, ("v1",), each.name, each.resource) for each in MESHD_KINDS),
+    *(kind for kind in _FEATURE_KINDS if kind.group == MESHD),
     *KUBERNETES_KINDS,
 )
 """All kinds that become typed resources."""

@@ -1,6 +1,6 @@
 """The kinds of Istio, the Gateway API and Kubernetes that meshd knows. Pure.
 
-``config/extensions/registry.py`` adds the kinds of ``meshd.dev``, and has the list of all typed kinds.
+``config/extensions/registry.py`` adds the kinds of ``meshd.dev`` and of the features, and has the list of all typed kinds.
 
 ``FOREIGN_KINDS`` configure no proxy of meshd; they are kept as ``UntypedResource``
 for the analyses. Kinds of Istio and the Gateway API among them cause a warning, kinds of Kubernetes an info. Any
@@ -14,7 +14,6 @@ from typing import Any
 
 import attrs
 
-from meshd.config.kinds import mixer
 from meshd.config.kinds.fields import UntypedResource
 from meshd.config.kinds.gateway_api import gateway as gateway_api
 from meshd.config.kinds.gateway_api import routes
@@ -28,6 +27,7 @@ from meshd.config.kinds.networking.proxies import Gateway, ProxyConfig, Sidecar
 from meshd.config.kinds.networking.virtual_service import VirtualService
 from meshd.config.kinds.security import AuthorizationPolicy, PeerAuthentication, RequestAuthentication
 from meshd.config.kinds.telemetry import Telemetry
+from meshd.features import FEATURES
 
 NETWORKING = "networking.istio.io"
 SECURITY = "security.istio.io"
@@ -40,28 +40,6 @@ APPS = "apps"
 ADMISSION = "admissionregistration.k8s.io"
 MESHD = "meshd.dev"
 MIXER = "config.istio.io"
-MIXER_KINDS: dict[str, type[Any]] = {
-    "rule": mixer.Rule,
-    "handler": mixer.Handler,
-    "denier": mixer.Denier,
-    "listchecker": mixer.ListChecker,
-    "memquota": mixer.MemQuota,
-    "redisquota": mixer.RedisQuota,
-    "instance": mixer.Instance,
-    "checknothing": mixer.CheckNothing,
-    "listentry": mixer.ListEntry,
-    "quota": mixer.QuotaInstance,
-    "QuotaSpec": mixer.QuotaSpec,
-    "QuotaSpecBinding": mixer.QuotaSpecBinding,
-    "prometheus": mixer.Prometheus,
-    "stdio": mixer.Stdio,
-    "fluentd": mixer.Fluentd,
-    "metric": mixer.Metric,
-    "logentry": mixer.LogEntry,
-    "template": mixer.Template,
-    "adapter": mixer.AdapterInfo,
-}
-"""The kinds of Istio 1.4 that have an effect."""
 
 INGRESS = "networking.k8s.io"
 INGRESS_EFFECT = "Ingresses of Istio's class or of ingressNginx configure the ingress gateway; meshd skips all others"
@@ -127,7 +105,6 @@ ISTIO_KINDS: tuple[Kind, ...] = (
     Kind(GATEWAY_API, ("v1", "v1beta1"), "ReferenceGrant", ReferenceGrant),
     Kind(GATEWAY_API, ("v1",), "ListenerSet", ListenerSet),
     Kind(GATEWAY_API, ("v1", "v1alpha3"), "BackendTLSPolicy", BackendTLSPolicy),
-    *(Kind(MIXER, ("v1alpha2",), name, resource) for name, resource in MIXER_KINDS.items()),
 )
 """The kinds of Istio and of the Gateway API."""
 KUBERNETES_KINDS: tuple[Kind, ...] = (
@@ -191,6 +168,7 @@ UNSUPPORTED_PROTECTIONS: frozenset[tuple[str, str]] = frozenset(
         ("rbac.istio.io", "ClusterRbacConfig"),
         ("rbac.istio.io", "RbacConfig"),
         ("install.istio.io", "IstioOperator"),
+        *(() if "mixer" in FEATURES else ((MIXER, "rule"),)),
     }
 )
 """Other kinds that can refuse requests. They are kept as plain data, so that proxies refuse what they select."""

@@ -12,11 +12,11 @@ from collections.abc import Iterable, Mapping, Sequence
 from copy import copy
 from itertools import chain
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import attrs
 
-from meshd.config.extensions.registry import POLICY_KINDS
+from meshd.config.extensions.registry import KINDS, POLICY_KINDS
 from meshd.config.extensions.workload_identity import WorkloadIdentity
 from meshd.config.kinds.fields import TRUE, Map, UntypedResource
 from meshd.config.kinds.kubernetes import Secret
@@ -24,7 +24,7 @@ from meshd.config.kinds.mesh.config import MeshConfig
 from meshd.config.kinds.networking.destination_rule import DestinationRule
 from meshd.config.kinds.networking.proxies import Gateway, ProxyConfig, Sidecar
 from meshd.config.kinds.networking.virtual_service import VirtualService
-from meshd.config.kinds.registry import CORE, GATEWAY_API, INGRESS, NETWORKING
+from meshd.config.kinds.registry import CORE, GATEWAY_API, INGRESS, MIXER, NETWORKING
 from meshd.config.kinds.security import (
     ALL_SPELLINGS,
     DRY_RUN,
@@ -48,7 +48,6 @@ from meshd.config.model.gateway_api.infrastructure import account, is_deployed
 from meshd.config.model.hosts import is_visible
 from meshd.config.model.ingresses import Conversion, Converter, NginxIngresses, unserved_ingresses
 from meshd.config.model.intercepts import InterceptLease, open_namespaces, read_leases
-from meshd.config.model.mixer.rules import MIXER_POLICY_KINDS, Mixer
 from meshd.config.model.proxy import Groups
 from meshd.config.model.resource import NamedResource, Resource
 from meshd.config.model.routing import ingress
@@ -144,6 +143,13 @@ def _table_of(document: Document) -> _Table:
     return "gateway_api" if group == GATEWAY_API else "kinds", document.kind
 
 
+class MixerPolicies(Protocol):
+    """The rules of Istio 1.4 with their handlers and instances (``features/mixer/``)."""
+
+    @property
+    def rules(self) -> Sequence[NamedResource[Any]]: ...
+
+
 @attrs.frozen(eq=False)
 class Mesh:
     """All resources of the mesh. Collections are sorted, the oldest first."""
@@ -173,8 +179,8 @@ class Mesh:
     pods: Mapping[tuple[str, str, str], Document] = attrs.field(factory=dict, repr=False)
     """The Pods by cluster, namespace and name; only with that setting."""
     nginx: NginxIngresses = NginxIngresses()
-    mixer: Mixer = Mixer()
-    """The policies of Istio 1.4."""
+    mixer: MixerPolicies | None = None
+    """None without resources of Istio 1.4's Mixer."""
     workload_identities: tuple[NamedResource[WorkloadIdentity], ...] = ()
     secrets: Mapping[tuple[str, str], Secret] = attrs.field(factory=dict, repr=False)
     """The Secrets by namespace and name, including ConfigMaps with CA certificates (``secrets.CONFIG_MAP_PREFIX``)."""
@@ -246,6 +252,7 @@ class Mesh:
         ingress_routes, ingress_gateways = ingress.translate(ingresses, services, config, lists)
         envoy_filters = index.envoy_filters(config, lists)
         extensions = tuple(each for kind in POLICY_KINDS for each in resources(kind.name))
+        of_mixer = {kind.name: resources(kind.name) for kind in KINDS if kind.group == MIXER and kind.name in kinds}
         return cls(
             config=config,
             services=services,
@@ -262,7 +269,7 @@ class Mesh:
             raw_resources=index.raw_resources(config),
             refusals=index.refusals(config, envoy_filters),
             waypoints=Waypoints.of(index.kind, config),
-            mixer=Mixer.of({kind: resources(kind) for kind in MIXER_POLICY_KINDS if kind in kinds}),
+            mixer=load_part("mixer", "model")(of_mixer) if of_mixer else None,
             workload_identities=resources("WorkloadIdentity"),
             proxy_configs=resources("ProxyConfig"),
             telemetries=resources("Telemetry"),

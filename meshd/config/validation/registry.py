@@ -9,7 +9,6 @@ import attrs
 
 from meshd.config.extensions.registry import MESHD_KINDS
 from meshd.config.kinds.kubernetes import ConfigMap, Endpoints, EndpointSlice, Service
-from meshd.config.kinds.mixer import AdapterInfo, Handler, Instance, Rule, Template
 from meshd.config.kinds.networking.destination_rule import DestinationRule
 from meshd.config.kinds.networking.entries import ServiceEntry, WorkloadEntry, WorkloadGroup
 from meshd.config.kinds.networking.proxies import Gateway, ProxyConfig, Sidecar
@@ -26,7 +25,6 @@ from meshd.config.validation import (
     gateway_api,
     kubernetes,
     mesh,
-    mixer,
     names,
     security,
     services,
@@ -35,6 +33,7 @@ from meshd.config.validation import (
     virtual_service,
 )
 from meshd.config.yaml.document import Document
+from meshd.features import load_parts
 
 VALIDATORS: dict[type, Callable[[Document], Iterator[Problem]]] = {
     VirtualService: virtual_service.validate,
@@ -49,18 +48,13 @@ VALIDATORS: dict[type, Callable[[Document], Iterator[Problem]]] = {
     RequestAuthentication: security.validate_request_authentication,
     AuthorizationPolicy: security.validate,
     Telemetry: telemetry.validate,
-    Rule: mixer.check_rule,
-    Handler: mixer.check_handler,
-    Instance: mixer.check_instance,
-    **dict.fromkeys(mixer.SETTINGS_CHECKS, mixer.check_settings),
-    Template: mixer.check_template,
-    AdapterInfo: mixer.check_adapter,
     Service: kubernetes.validate_service,
     ConfigMap: mesh.validate,
     Endpoints: kubernetes.validate_endpoints,
     EndpointSlice: kubernetes.validate_endpoint_slice,
     **dict.fromkeys(gateway_api.RESOURCE_TYPES, gateway_api.validate),
     **{each.resource: each.problems for each in MESHD_KINDS},
+    **{kind: check for validators in load_parts("validators") for kind, check in validators.items()},
 }
 """The function for each kind. Kinds that are not here (Secret, Namespace) have only the rules of their structure."""
 

@@ -3,7 +3,7 @@
 The control plane reads the descriptors of the templates. A proxy gets only the steps to write one message, so it
 needs neither the descriptors nor a library for them.
 
-``match``, ``value`` and similar fields are expressions (``policy/mixer/language/``).
+``match``, ``value`` and similar fields are expressions (``features/mixer/language/``).
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The rules of Istio 1.4's Mixer that a proxy checks before it forwards a request. Pure values.
 
-``match``, ``values`` and similar fields are expressions (``policy/mixer/language/``).
+``match``, ``values`` and similar fields are expressions (``features/mixer/language/``).
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class MixerCharge:
 class MixerAction:
     """A call of an adapter with an instance.
 
-    ``adapter`` is a name in ``policy/mixer/adapters.py``. Each field after ``values`` is a setting of one adapter.
+    ``adapter`` is a name in ``features/mixer/filters/adapters.py``. Each field after ``values`` is a setting of one adapter.
     """
 
     adapter: str

@@ -38,8 +38,8 @@ OTHER_TESTS = {
         "app/proxy/certs/test_files.py::test_the_last_valid_pair_continues_until_both_files_are_replaced",
     ),
     "results of a Mixer adapter": (
-        "policy/mixer/test_grpc.py::test_answers_are_kept_as_long_as_they_say",
-        "policy/mixer/test_grpc.py::test_without_an_answer_nobody_passes",
+        "features/mixer/filters/test_grpc.py::test_answers_are_kept_as_long_as_they_say",
+        "features/mixer/filters/test_grpc.py::test_without_an_answer_nobody_passes",
     ),
     "Wasm module": ("envoy/runtime/test_modules.py::test_load",),
     "addresses of a service in DNS": (

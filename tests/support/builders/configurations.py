@@ -8,9 +8,9 @@ from typing import Any
 
 import yaml
 
-from meshd.config.migration.converter import Conversion, Text, convert
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Document
+from meshd.features.mixer.migration.converter import Conversion, Text, convert
 from meshd.protocol.snapshot.root import Snapshot
 from tests.support.builders.compiled import compiled
 from tests.support.builders.corpus import corpus_path

@@ -197,6 +197,11 @@ def _is_permissive(settings: Any) -> bool:
     return look_up(settings, "mode") == "PERMISSIVE" or look_up(settings, "allowTls") is True
 
 
+def unsupported_mixer_rule(document: Document, targets: Targets) -> Iterator[UnsupportedPart]:
+    """A rule of Istio 1.4. Its handlers could refuse any request in its namespace."""
+    yield UnsupportedPart(("spec",), "the rule", selections=targets.select(document, POLICY_DIRECTIONS, Chains()))
+
+
 def unsupported_rbac(document: Document, _targets: Targets) -> Iterator[UnsupportedPart]:
     """A ClusterRbacConfig of Istio 1.4. It makes services refuse callers; ServiceRoles only allow callers again."""
     spec = document.resource.get("spec")

@@ -1,0 +1,1 @@
+"""The commands ``meshd convert`` and ``meshd eval``. ``attributes.py`` parses the attributes of the latter."""
