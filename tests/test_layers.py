@@ -104,6 +104,15 @@ FEATURE_PARTS = {
     "mixer.filters": "policy",
     "mixer.analyzers": "analysis.analyzers",
     "mixer.cli": "cli",
+    "rollouts": "app",
+    "rollouts.kinds": "config.extensions",
+    "rollouts.releases": "control",
+    "rollouts.api": "control",
+    "rollouts.kubernetes": "control",
+    "rollouts.kubernetes.intents": "app",
+    "rollouts.analyzers": "analysis.analyzers",
+    "rollouts.cli": "cli",
+    "rollouts.deploy": "cli",
 }
 
 # A pure module gets the results of these modules as arguments.
@@ -317,7 +326,8 @@ def platform_reads(tree: ast.AST) -> Iterator[str]:
 
 @pytest.mark.slow
 def test_rollouts_and_incidents_know_instances_only_from_the_inventory() -> None:
-    paths = (path for name in ("releases", "health/incidents") for path in (PACKAGE / "control" / name).rglob("*.py"))
+    folders = ("features/rollouts/releases", "control/guards", "control/health/incidents")
+    paths = (path for folder in folders for path in (PACKAGE / folder).rglob("*.py"))
     wrong = [f"{path.name}:{read}" for path in paths for read in platform_reads(ast.parse(path.read_bytes()))]
     assert wrong == [], "add the fact to control/instances/instance.py"
 

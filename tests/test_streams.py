@@ -232,7 +232,7 @@ def test_a_fork_has_its_own_backlog(start):
 def test_the_reader_does_not_affect_docker(start, tmp_path, kind, leaves):
     body = """
     import trio
-    from meshd.cli.deploy.docker import Docker
+    from meshd.features.rollouts.deploy.docker import Docker
 
     script = "set -e; [ ! -t 2 ] || touch terminal; seq -f %99g 0 2499; seq -f %99g 2500 4999 >&2"
     trio.run(lambda: Docker("sh").show("-c", script, timeout=60))

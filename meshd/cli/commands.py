@@ -59,7 +59,6 @@ _CORE_GROUPS: Final[Mapping[str, Mapping[str, Entry]]] = {
         "rollback": Entry("config.command:rollback", "Roll back to an earlier version"),
         "accept-loss": Entry("accept_loss:accept_loss", "Remove the resources that a store has lost"),
         "wait": Entry("config.command:wait", "Wait until the proxies run a version"),
-        "rollout": Entry("rollout:app", "Show and control automatic canary releases"),
         "analyze": Entry("analyze.command:analyze", "Find problems in the configuration"),
         "propose": Entry("propose.command:app", "Generate policies from recorded traffic"),
         "test": Entry("test:run_tests", "Test a configuration with simulated requests"),

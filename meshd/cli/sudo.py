@@ -72,7 +72,7 @@ def find_service_user(
     if not words or words[0] not in OPERATOR_COMMANDS or {"--state", "--help", "-h"} & flags:
         return None
     if words[0] == "rollout":
-        # Docker needs the settings and credentials of root, so ``cli/deploy`` changes the user later.
+        # Docker needs the settings and credentials of root, so ``features/rollouts/deploy`` changes the user later.
         return None
     if words[0] == "join" and any(
         f"--{name}" in flags or environ.get(f"MESHD_JOIN_{name.upper()}") for name in ("upstream", "start")

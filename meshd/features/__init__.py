@@ -37,7 +37,7 @@ class Feature(NamedTuple):
     * ``kinds``: its kinds (``config/extensions/registry.py``)
     * ``validators``: the function that validates each of them (``config/validation/registry.py``)
     * ``analyzers``: a module with analyzers (``analysis/analyzers/registry.py``)
-    * ``control``: a function that adds it to a control plane (``app/control/features.py``)
+    * ``control``: a function that opens it in a control plane, and returns its ``FeatureParts`` (``app/control/start.py``)
 
     Each other part has one caller, which names the feature.
     """
@@ -89,6 +89,19 @@ FEATURES: Final[Mapping[str, Feature]] = {
             "clusters": "compiler:compile_adapter_clusters",
             "filter": "filters.filter:make_mixer_filter",
             "observer": "filters.observer:observer_of",
+        },
+    ),
+    "rollouts": Feature(
+        commands=(Command("rollout", "cli.command:app", "Show and control automatic canary releases", "analyze"),),
+        parts={
+            "kinds": "kinds:KINDS",
+            "validators": "kinds:VALIDATORS",
+            "analyzers": "analyzers.services",
+            "control": "control:open_rollouts",
+            "labelled_rollout": "kinds:labelled_rollout",
+            "without_control_plane": "analyzers.services:without_control_plane",
+            "record": "releases.record:Record",
+            "relay": "deploy.relay:main",
         },
     ),
 }

@@ -14,9 +14,9 @@ from typer.testing import CliRunner
 from meshd.cli import test as test_command
 from meshd.cli.clients import runner as clients
 from meshd.cli.commands import build_application
-from meshd.cli.rollout import wait_for_verdict
 from meshd.cli.top import screen
 from meshd.errors import StartError
+from meshd.features.rollouts.cli.command import wait_for_verdict
 from meshd.testing.cases import runner
 from meshd.testing.cases.results import SuiteResult
 

@@ -93,7 +93,7 @@ async def test_no_event_publishes_a_mesh_before_the_store_is_read(mesh: Mesh, mo
         components.services.sidecars.learn("db.default.svc.cluster.local", ["db-1"], [])
         assert components.services.forget("db.default.svc.cluster.local", "default")
     else:
-        mesh.control.program.pipeline.on_rollout()
+        mesh.control.program.pipeline.on_status()
     await trio.sleep(20)
     assert await ask_as(mesh, caller) == "HTTP/1.1 403 Forbidden"
     assert components.publisher.mesh is None

@@ -21,6 +21,7 @@ from meshd.testing import Action, Mesh, Received, respond
 from tests.support.builders.pki import make_ca
 from tests.support.builders.resources import ingress_policy, ingress_routes, manifest
 from tests.support.findings import gateway, problems, read_files, sidecar
+from tests.support.mesh.rollouts import RolloutControl
 from tests.support.system.pages import example
 from tests.support.system.paths import EXAMPLES, ROOT
 from tests.support.system.programs import run_command
@@ -112,7 +113,7 @@ async def test_a_site_with_all_recipes_is_green(mesh: Mesh, tmp_path: Path) -> N
 
     async def wait_for_rollout(phase: str) -> None:
         with trio.fail_after(60):
-            while [each.phase for each in components.api_context.rollouts.rows()] != [phase]:
+            while [each.phase for each in RolloutControl(components).rows()] != [phase]:
                 await mesh.sleep(0.5)
         await mesh.sleep(2)
         await mesh.settled()
@@ -140,7 +141,7 @@ async def test_a_site_with_all_recipes_is_green(mesh: Mesh, tmp_path: Path) -> N
     await mesh.sleep(GRACE_PERIOD + 30)
     findings = await mesh.control.program.pipeline.current_findings()
     assert [each for each in findings if each.level is not Level.INFO] == []
-    assert [(each.phase, each.canary) for each in components.api_context.rollouts.rows()] == [("progressing", "v2")]
+    assert [(each.phase, each.canary) for each in RolloutControl(components).rows()] == [("progressing", "v2")]
     await components.check_metrics.update()
     pages = {each.name: b"".join(each.engine.deps.registry.render()).decode() for each in mesh.proxies}
     pages["control"] = b"".join(components.registry.render()).decode()

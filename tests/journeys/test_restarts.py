@@ -14,10 +14,10 @@ from meshd.control.api.operator.roles import Role
 from meshd.control.autosave import save_json
 from meshd.control.ca.bans import IDENTITY, Ban, Bans
 from meshd.control.ca.site_permits import SitePermits
+from meshd.control.guards.rises import Scope
+from meshd.control.guards.watch import Guard, Watch
 from meshd.control.health.notifications.state import BEGAN, Notice, NotificationState, Outbox
 from meshd.control.health.notifications.store import STATE_FILE, NotificationStore
-from meshd.control.releases.guards import Guard, Watch
-from meshd.control.releases.rises import Scope
 from meshd.control.replicas.agreement import SingleControlPlane
 from meshd.control.replicas.checkpoint import ETCD_NAMES, NAMES
 from meshd.control.replicas.state import SHARED_DIRECTORIES
@@ -41,6 +41,7 @@ from tests.support.builders.tokens import Signer
 from tests.support.disturbances.memory import RETURN_TIME, add_replica
 from tests.support.disturbances.plan import LastPart, listed_files, restart_section
 from tests.support.mesh.control_client import root_rotation
+from tests.support.mesh.rollouts import RolloutControl
 from tests.support.system.paths import ROOT
 
 slow, state = pytest.mark.slow, pytest.mark.state
@@ -307,11 +308,11 @@ async def test_a_failed_version_gets_no_requests(mesh: Mesh, last_part: LastPart
     await mesh.service("shop", v1="v1", v2="v2")
     await mesh.apply(resource("Rollout", "shop", "{stable: v1}"))
     await mesh.sleep(2)
-    await mesh.control.components.api_context.rollouts.command(RolloutRequest("abort", "shop"), "anna")
+    await RolloutControl(mesh.control.components).command(RolloutRequest("abort", "shop"), "anna")
 
     async def is_rolled_back() -> None:
         await mesh.sleep(RETURN_TIME)
-        assert [each.phase for each in mesh.control.components.api_context.rollouts.rows()] == ["failed"]
+        assert [each.phase for each in RolloutControl(mesh.control.components).rows()] == ["failed"]
         assert {(await mesh.call("front", "GET http://shop/")).text for _ in range(10)} == {"v1"}
 
     await last_part.require_finally(is_rolled_back)

@@ -105,7 +105,7 @@ def create_context(
         changer=pipeline.changer,
         effect_of=lambda document: effect_of(document, publisher.mesh),
         ordered=health.orders,
-        rollouts=watchers.rollouts,
+        features=health.features,
         inventory=registry.inventory,
         intercepts=intercepts,
         activity=watchers.activity,

@@ -25,8 +25,8 @@ from meshd.config.model.routing.rules import routed_hosts
 from meshd.config.model.secrets import split_secret_name
 from meshd.config.yaml.document import Document
 from meshd.control.graph.builder import CallReports
+from meshd.control.guards.rises import Scope
 from meshd.control.registry.status import Node, workload_of
-from meshd.control.releases.rises import Scope
 from meshd.control.sources.sidecars.workloads import ORIGIN
 from meshd.control.store.absent import EVERY_EFFECT, NO_EFFECT, Effect, EffectOnProxy
 from meshd.protocol.messages.calls import CallKind

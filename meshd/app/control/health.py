@@ -19,7 +19,6 @@ from meshd.app.control.exposure import check_exposure
 from meshd.app.control.kubernetes.webhooks import open_bundle_updater
 from meshd.app.control.pipeline import ConfigPipeline
 from meshd.app.control.proxies import ProxyRegistry
-from meshd.app.control.rollouts import RolloutMetrics
 from meshd.app.control.settings import ControlSettings
 from meshd.app.control.startup import Startup
 from meshd.app.control.state import OpenState
@@ -30,6 +29,7 @@ from meshd.app.process.resources import resident_bytes
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.certs.tls.clients import client_context
 from meshd.control.api.orders import CertificateOrders
+from meshd.control.features import FeatureParts, rollout_rows
 from meshd.control.health.api import HealthApi
 from meshd.control.health.checker import Health
 from meshd.control.health.control_plane import check_console
@@ -64,6 +64,7 @@ def open_health(
     watchers: Watchers,
     orders: CertificateOrders,
     console: Address | None,
+    features: tuple[FeatureParts, ...],
 ) -> Health:
     """Create the checks for `meshd check`."""
     settings, deps, access = startup.settings, startup.deps, state.secret_access
@@ -86,7 +87,7 @@ def open_health(
         supervisor=pipeline.supervisor,
         store=state.store.source.name,
         orders=orders,
-        rollouts=watchers.rollouts.rows,
+        features=features,
         guards=watchers.guards,
         incidents=watchers.incidents,
         warnings=_console_warnings(settings, deps, console),
@@ -97,7 +98,7 @@ def open_health(
         replica=state.replica,
         etcd_members=_open_etcd_members(startup) if is_etcd(settings.store) else None,
         webhooks=open_bundle_updater(startup, ca.authority),
-        notifier=_open_notifier(startup, ca.authority.agreement, watchers),
+        notifier=_open_notifier(startup, ca.authority.agreement, watchers, features),
     )
     startup.add_jobs(health.watch_changes, health.capture.run, health.watch_shared_state)
     return health
@@ -114,7 +115,9 @@ def _console_warnings(
     return warnings
 
 
-def _open_notifier(startup: Startup, agreement: Agreement, watchers: Watchers) -> Notifier | None:
+def _open_notifier(
+    startup: Startup, agreement: Agreement, watchers: Watchers, features: Sequence[FeatureParts]
+) -> Notifier | None:
     settings, deps = startup.settings, startup.deps
     if settings.notify is None:
         return None
@@ -122,7 +125,7 @@ def _open_notifier(startup: Startup, agreement: Agreement, watchers: Watchers) -
         receiver=Receiver(settings.notify, client_context(deps)),
         store=NotificationStore(settings.state_directory / STATE_FILE, agreement, deps.wall_clock),
         entries=watchers.incidents.entries,
-        rollouts=watchers.rollouts.rows,
+        rollouts=partial(rollout_rows, features),
         sender=startup.epoch,
         started_at=deps.wall_clock(),
     )
@@ -173,7 +176,6 @@ class CheckMetrics:
         )
         self._members = gauge("meshd_control_etcd_member_up", "1 while a member of etcd works, else 0.", ("member",))
         self._proxies = gauge("meshd_control_proxies", "Proxies and node agents of this control plane.", ("status",))
-        self._rollouts = RolloutMetrics(registry)
         self._gone = gauge("meshd_control_service_gone", "1 while a service has no proxy.", ("destination_service",))
         self._incidents = gauge(
             "meshd_control_incident", "1 while a service has an incident.", ("destination_service",)
@@ -189,7 +191,8 @@ class CheckMetrics:
 
     async def update(self) -> None:
         """Run the checks, unless their last results are recent."""
-        self._rollouts.update(self._health.rollouts())
+        for feature in self._health.features:
+            feature.update_metrics()
         async with self._lock:
             if trio.current_time() < self._updated_at + METRICS_MAX_AGE:
                 return

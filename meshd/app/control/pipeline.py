@@ -94,8 +94,8 @@ class ConfigPipeline:
         )
         self.status_writers: list[Callable[[Sequence[Document]], Sequence[Document]]] = []
         """Later parts add their decisions to the resources before each mesh is built."""
-        self.deployment_findings: list[Callable[[], tuple[Finding, ...]]] = []
-        """They also add their findings about the Deployments of a cluster."""
+        self.finding_sources: list[Callable[[], tuple[Finding, ...]]] = []
+        """They also add their findings."""
         self.published = trio.Event()
         """Set when there is a configuration."""
         self.mesh_builder = MeshBuilder()
@@ -151,12 +151,9 @@ class ConfigPipeline:
         await self.published.wait()
         await job()
 
-    def rollout_findings(self) -> tuple[Finding, ...]:
-        """The findings that the status of a Rollout may show."""
-        return (*self.cross_findings(), *self._of_deployments())
-
-    def _of_deployments(self) -> tuple[Finding, ...]:
-        return tuple(finding for find in self.deployment_findings for finding in find())
+    def added_findings(self) -> tuple[Finding, ...]:
+        """The findings of ``finding_sources``."""
+        return tuple(finding for find in self.finding_sources for finding in find())
 
     def cross_findings(self) -> tuple[Finding, ...]:
         """The results of the last analysis of all resources."""
@@ -205,8 +202,8 @@ class ConfigPipeline:
         if self.published.is_set():
             self._update(self._merged, Change.CONTENT)
 
-    def on_rollout(self) -> None:
-        """Publish again, because the state of a Rollout has changed."""
+    def on_status(self) -> None:
+        """Publish again, because one of the ``status_writers`` has a new decision."""
         if self.published.is_set():
             self._publish(Change.CONTENT)
 
@@ -361,7 +358,7 @@ class ConfigPipeline:
     def findings(self) -> tuple[Finding, ...]:
         """The findings about resources, proxies, other trust domains, machines and failed sources."""
         others = (*self.delayed.findings, *self._domains.findings, *self._agents.findings)
-        others += self._of_deployments()
+        others += self.added_findings()
         rejected = self._compiler_findings()
         return (*self._analysis.findings, *rejected, *self._proxy_findings(), *others, *self.supervisor.findings)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -11,7 +12,7 @@ from meshd.app.control.startup import Startup
 from meshd.app.control.state import OpenState
 from meshd.control.ca.authority import Authority
 from meshd.control.ca.signing.rotation import RootRotation
-from meshd.control.releases.rollouts import Rollouts
+from meshd.control.features import FeatureParts
 from meshd.control.staleness.copies import Copy
 from meshd.control.staleness.stamps import hash_version
 from meshd.control.staleness.version_file import STATE_VERSIONS, VersionFile
@@ -24,10 +25,16 @@ if TYPE_CHECKING:
 
 
 def open_copies(
-    startup: Startup, state: OpenState, authority: Authority, rotation: RootRotation, store: Copy, *, rollouts: Rollouts
+    startup: Startup,
+    state: OpenState,
+    authority: Authority,
+    rotation: RootRotation,
+    store: Copy,
+    *,
+    features: Sequence[FeatureParts],
 ) -> tuple[Copy, Copy]:
     """Return the copy of the store, and that of the state."""
-    copy = _open_copy(_StateInForce(authority, rotation, rollouts, store, state.replica))
+    copy = _open_copy(_StateInForce(authority, rotation, features, store, state.replica))
     copy.record_version()
     startup.add_jobs(store.run, copy.run)
     return store, copy
@@ -51,14 +58,14 @@ def _open_copy(state: _StateInForce) -> Copy:
 
 @attrs.define(eq=False)
 class _StateInForce:
-    """The bans, roots and Rollouts that proxies get. It has the functions of a ``Copy``.
+    """The bans, roots and decisions of features that proxies get. It has the functions of a ``Copy``.
 
     Even without a replica they are a copy: another control plane may have read the same directory more recently.
     """
 
     authority: Authority
     rotation: RootRotation
-    rollouts: Rollouts
+    features: Sequence[FeatureParts]
     store: Copy
     replica: Replica | None
     _version: str = ""
@@ -93,4 +100,5 @@ class _StateInForce:
 
     def _read_files(self) -> None:
         self.rotation.refresh(steps=False)
-        self.rollouts.refresh()
+        for feature in self.features:
+            feature.read_state()

@@ -17,7 +17,6 @@ from meshd.app.control.local import advertise
 from meshd.app.control.pipeline import ConfigPipeline
 from meshd.app.control.preflight import usable_directories
 from meshd.app.control.proxies import open_registry
-from meshd.app.control.rollouts import open_rollouts
 from meshd.app.control.settings import ControlSettings
 from meshd.app.control.staleness import open_copies
 from meshd.app.control.startup import Ports, Startup
@@ -26,7 +25,9 @@ from meshd.app.control.watchers import open_watchers
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.config.documents.source import Source
 from meshd.control.api.orders import CertificateOrders
+from meshd.control.features import FeatureParts
 from meshd.control.registry.proxies import Nodes
+from meshd.features import load_parts
 
 
 @asynccontextmanager
@@ -59,21 +60,38 @@ async def open_control_plane(
         pipeline = ConfigPipeline(startup, state, ca, registry, on_loaded)
         orders = _open_orders(startup, state, ca, registry.nodes, pipeline)
 
-        # 5. Rollouts, and the other parts that judge calls.
-        rollouts = open_rollouts(startup, state, ca, registry, pipeline)
-        watchers = open_watchers(startup, state, ca, registry, pipeline, rollouts=rollouts)
+        # 5. The optional features, and the parts that judge calls.
+        features: tuple[FeatureParts, ...] = tuple(
+            open_feature(startup, state, ca, registry, pipeline) for open_feature in load_parts("control")
+        )
+        watchers = open_watchers(startup, state, ca, registry, pipeline, features=features)
 
         # 6. The checks and the notifications.
         health = open_health(
-            startup, state, ca, registry, pipeline, watchers=watchers, orders=orders, console=ports.console_address
+            startup,
+            state,
+            ca,
+            registry,
+            pipeline,
+            watchers=watchers,
+            orders=orders,
+            console=ports.console_address,
+            features=features,
         )
 
         # 7. The API, the console, and the work for a Kubernetes cluster.
         context = create_context(startup, state, ca, registry, pipeline, watchers=watchers, health=health)
-        copies = open_copies(startup, state, ca.authority, registry.rotation, pipeline.store_copy, rollouts=rollouts)
+        copies = open_copies(startup, state, ca.authority, registry.rotation, pipeline.store_copy, features=features)
         api = open_api(startup, context, ca, copies, pipeline.has_stale_source)
         served = serve_api(startup, ports, api, ca, pipeline)
-        _serve_cluster(startup, ports, ca, ClusterInputs(ca.authority, state.publisher, registry.nodes), pipeline)
+        _serve_cluster(
+            startup,
+            ports,
+            ca,
+            ClusterInputs(ca.authority, state.publisher, registry.nodes),
+            pipeline,
+            features=features,
+        )
 
         advertise(startup, ca, ports)
         yield Components(startup, ports, state, ca, pipeline, served=served)
@@ -91,9 +109,25 @@ def _open_orders(
     return CertificateOrders(ca.local, gateways)
 
 
-def _serve_cluster(startup: Startup, ports: Ports, ca: Ca, cluster: ClusterInputs, pipeline: ConfigPipeline) -> None:
+def _serve_cluster(
+    startup: Startup,
+    ports: Ports,
+    ca: Ca,
+    cluster: ClusterInputs,
+    pipeline: ConfigPipeline,
+    *,
+    features: Sequence[FeatureParts],
+) -> None:
     if ports.webhooks is not None:
-        open_webhooks(startup, ports.webhooks, ca, cluster, pipeline.remotes, documents=lambda: pipeline.documents)
+        open_webhooks(
+            startup,
+            ports.webhooks,
+            ca,
+            cluster,
+            pipeline.remotes,
+            documents=lambda: pipeline.documents,
+            features=features,
+        )
     if is_kubernetes(startup.settings.store):
         serve = partial(serve_gateway_api, startup.settings, cluster, lambda: pipeline.configuration, startup.deps)
         startup.add_jobs(partial(pipeline.after_publishing, serve))

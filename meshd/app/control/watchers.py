@@ -13,23 +13,21 @@ from meshd.app.control.ca import Ca
 from meshd.app.control.effects import scope_of
 from meshd.app.control.pipeline import ConfigPipeline
 from meshd.app.control.proxies import ProxyRegistry
-from meshd.app.control.rollouts import rows_with_findings
 from meshd.app.control.startup import Startup
 from meshd.app.control.state import OpenState
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.resource import NamedResource
-from meshd.control.api.context import RolloutControl
 from meshd.control.api.requests import Refusal
+from meshd.control.features import FeatureParts, rollout_rows
 from meshd.control.graph.activity import ServiceActivity
 from meshd.control.graph.builder import report_interval
 from meshd.control.graph.calls import RecordedCallsApi
+from meshd.control.guards.watch import ChangeGuards
 from meshd.control.health.incidents.changes import ChangeScopes
 from meshd.control.health.incidents.downtime_watch import DowntimeWatch
 from meshd.control.health.incidents.watch import IncidentWatch
 from meshd.control.health.notifications.log import IncidentLog
 from meshd.control.peers.table import Peers
-from meshd.control.releases.guards import ChangeGuards
-from meshd.control.releases.rollouts import Rollouts
 from meshd.incremental.lists import ListMapper
 from meshd.masking import is_secret_name
 from meshd.protocol.messages.calls import MAX_SECRET_NAMES, MAX_VALUES, ComparedNames, RecordedCalls
@@ -47,7 +45,6 @@ NAME_SEARCH_INTERVAL = 30.0
 class Watchers:
     """The parts that the checks and the API ask about calls."""
 
-    rollouts: RolloutControl
     activity: ServiceActivity
     explainer: Callable[[], Explainer]
     """Loads its modules for the first request. Raises Refusal before the first configuration."""
@@ -57,7 +54,13 @@ class Watchers:
 
 
 def open_watchers(
-    startup: Startup, state: OpenState, ca: Ca, registry: ProxyRegistry, pipeline: ConfigPipeline, *, rollouts: Rollouts
+    startup: Startup,
+    state: OpenState,
+    ca: Ca,
+    registry: ProxyRegistry,
+    pipeline: ConfigPipeline,
+    *,
+    features: Sequence[FeatureParts],
 ) -> Watchers:
     """Create them with the recorded calls of the last run."""
     clock, nodes, graph, inventory = startup.deps.wall_clock, registry.nodes, registry.graph, registry.inventory
@@ -66,8 +69,8 @@ def open_watchers(
         return state.publisher.mesh
 
     history = pipeline.changer.history
-    control = RolloutControl(lambda: rows_with_findings(rollouts.rows(), pipeline.rollout_findings()), rollouts.command)
-    activity = ServiceActivity(graph, nodes, inventory, clock, lambda: history.recorded.changes, control.rows)
+    rollouts = partial(rollout_rows, features)
+    activity = ServiceActivity(graph, nodes, inventory, clock, lambda: history.recorded.changes, rollouts)
     downtimes = DowntimeWatch(inventory, graph, clock)
 
     @cache
@@ -108,7 +111,7 @@ def open_watchers(
     )
     log = IncidentLog(incidents.entries)
     startup.add_jobs(calls.run, guards.run, guards.follow_history, incidents.run, log.run)
-    return Watchers(control, activity, explainer, calls, guards, incidents)
+    return Watchers(activity, explainer, calls, guards, incidents)
 
 
 async def _evaluate(

@@ -7,16 +7,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from meshd.config.extensions import (
-    access_list,
-    adapter,
-    header_policy,
-    password,
-    quota,
-    rate_limit,
-    rollout,
-    workload_identity,
-)
+from meshd.config.extensions import access_list, adapter, header_policy, password, quota, rate_limit, workload_identity
 from meshd.config.kinds.registry import ISTIO_KINDS, KUBERNETES_KINDS, MESHD, Kind
 from meshd.features import load_parts
 
@@ -28,7 +19,6 @@ MESHD_KINDS: Final = (
     header_policy.EXTENSION,
     quota.EXTENSION,
     workload_identity.EXTENSION,
-    rollout.EXTENSION,
 )
 
 POLICY_KINDS: Final = tuple(each for each in MESHD_KINDS if each.compile is not None)

@@ -21,9 +21,11 @@ from meshd.control.ca.authority import Authority
 from meshd.control.ca.issuer import AccountTokenReview, Issuer
 from meshd.control.ca.signing.rotation import RootRotation
 from meshd.control.ca.tokens import TokenStore
+from meshd.control.features import FeatureParts
 from meshd.control.graph.activity import ServiceActivity
 from meshd.control.graph.builder import CallReports
 from meshd.control.graph.calls import RecordedCallsApi
+from meshd.control.guards.watch import ChangeGuards
 from meshd.control.health.checker import Health
 from meshd.control.health.notifications.notifier import Notifier
 from meshd.control.instances.inventory import Inventory
@@ -32,7 +34,6 @@ from meshd.control.peers.table import Peers
 from meshd.control.publisher import Publisher
 from meshd.control.quotas.counters import SharedQuotas
 from meshd.control.registry.proxies import Nodes
-from meshd.control.releases.guards import ChangeGuards
 from meshd.control.sources.sidecars.workloads import Workload
 from meshd.control.sources.tombstone_file import ServiceMemory
 from meshd.control.store.absent import EffectOnProxy
@@ -40,7 +41,6 @@ from meshd.control.store.apply import ConfigurationChanger
 from meshd.net.abc import Network
 from meshd.net.token_bucket import Rate
 from meshd.protocol.messages.proxy import MAX_MESSAGE_SIZE, NodesResponse
-from meshd.protocol.messages.rollouts import RolloutRequest, RolloutRow
 from meshd.units import SECONDS
 
 
@@ -78,15 +78,6 @@ class ExplanationSource(Protocol):
     async def answer(self, body: bytes, list_nodes: ListNodes) -> bytes: ...
 
     async def describe_service(self, host: str, namespace: str, list_nodes: ListNodes) -> bytes: ...
-
-
-@attrs.frozen
-class RolloutControl:
-    """The functions behind `meshd rollout`."""
-
-    rows: Callable[[], tuple[RolloutRow, ...]]
-    command: Callable[[RolloutRequest, str], Awaitable[RolloutRow]]
-    """Also gets the name of the operator."""
 
 
 @attrs.frozen(kw_only=True)
@@ -132,7 +123,7 @@ class ApiContext:
     changer: ConfigurationChanger
     effect_of: Callable[[Document], EffectOnProxy]
     ordered: CertificateOrders
-    rollouts: RolloutControl
+    features: tuple[FeatureParts, ...]
     activity: ServiceActivity
     explainer: Callable[[], ExplanationSource]
     """Raises Refusal before the first configuration."""

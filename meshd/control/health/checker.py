@@ -31,7 +31,9 @@ from meshd.control.ca.federation import FederatedDomains
 from meshd.control.ca.issuer import Issuer
 from meshd.control.ca.signing.expiry import SigningChain, check_chain
 from meshd.control.ca.signing.rotation import RootRotation
+from meshd.control.features import FeatureParts, feature_lines
 from meshd.control.graph.builder import CallReports, build_graph_edges, report_interval
+from meshd.control.guards.watch import ChangeGuards
 from meshd.control.health.callers import check_refused_callers
 from meshd.control.health.capture import CaptureCheck
 from meshd.control.health.certificates import check_served_certificates
@@ -62,8 +64,6 @@ from meshd.control.peers.table import Peers
 from meshd.control.publisher import Publisher
 from meshd.control.registry.proxies import Nodes
 from meshd.control.registry.status import Node, problem_findings, workload_of
-from meshd.control.releases.guards import ChangeGuards
-from meshd.control.releases.rollout_status import check_rollouts
 from meshd.control.sources.supervisor import State, Supervisor
 from meshd.control.state.check import StateCheck
 from meshd.control.store.members import EtcdMembers
@@ -85,7 +85,6 @@ from meshd.protocol.messages.health import (
 )
 from meshd.protocol.messages.operator import FindingRow
 from meshd.protocol.messages.reports import ProblemReport, problem_report
-from meshd.protocol.messages.rollouts import RolloutRow
 
 if TYPE_CHECKING:
     from meshd.control.replicas.transactions import Replica
@@ -129,7 +128,7 @@ class Health:
     store: str
     """The name of the source with the configuration."""
     orders: CertificateOrders
-    rollouts: Callable[[], Sequence[RolloutRow]]
+    features: tuple[FeatureParts, ...]
     guards: ChangeGuards
     incidents: IncidentWatch
     warnings: tuple[Line, ...]
@@ -239,7 +238,7 @@ class Health:
             *check_reports(self.agents.problems(), PROXIES, "node agents"),
             *check_refused_callers(connected, self.nodes.documents, self.docker.container_at),
             *label(Check.REQUESTS, self._check_traffic(targets, entries)),
-            *label(Check.ROLLOUTS, check_rollouts(self.rollouts())),
+            *feature_lines(self.features, Check.ROLLOUTS),
             *label(Check.PROXIES, check_east_west_gateways(settled_mesh) if settled_mesh else ()),
             *label(Check.PROXIES, self.blocked_tunnels(settled_mesh) if settled_mesh else ()),
         )

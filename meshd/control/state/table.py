@@ -30,12 +30,11 @@ from meshd.control.ca.signing.roots import OWN_ROOTS, RotationPlan, parse_certif
 from meshd.control.ca.signing.rotation import Report
 from meshd.control.ca.tokens import Token, TokenUse
 from meshd.control.discovery import parse_secret
+from meshd.control.guards.watch import MAX_GUARD_SIZE, Guard
 from meshd.control.health.notifications.state import NotificationState
 from meshd.control.registry import proxies, silent
 from meshd.control.registry.proxies import SavedNode
 from meshd.control.registry.silent import SilentProxy
-from meshd.control.releases.guards import MAX_GUARD_SIZE, Guard
-from meshd.control.releases.record import Record as RolloutRecord
 from meshd.control.sources import last_valid, registry_memory, tombstone_file
 from meshd.control.sources.known_instances import KnownInstances
 from meshd.control.sources.sidecars.claims import Claim
@@ -47,6 +46,7 @@ from meshd.control.store import history
 from meshd.control.store.changes import AnnouncedChange, ConfigurationHistory
 from meshd.control.store.directory import MAX_JOURNAL_SIZE
 from meshd.disk import files
+from meshd.features import FEATURES, load_part
 from meshd.protocol.snapshot.codec import read_json
 from meshd.units import MIB
 
@@ -120,6 +120,11 @@ class StateFile:
 
 def _json(kind: type, *, lenient: bool = True) -> Parse:
     return partial(read_json, kind=kind, lenient=lenient)
+
+
+def _rollout_record(data: bytes) -> object:
+    """Without the feature, the files only stay in the state and in its backups."""
+    return _json(load_part("rollouts", "record"))(data) if "rollouts" in FEATURES else parse_object(data)
 
 
 def _ca_key(data: bytes) -> object:
@@ -207,7 +212,7 @@ STATE_FILES: Final = (
     StateFile("peers/*", None, LOCAL, NOT_RESTORED, UNUSED),
 
     # The configuration and its changes.
-    StateFile("rollouts/*.json", _json(RolloutRecord), SHARED, RESTORED, WAIT,
+    StateFile("rollouts/*.json", _rollout_record, SHARED, RESTORED, WAIT,
               "a version that was rolled back gets requests again, so stop its instances first"),
     # A guard must not take back a change that an operator has restored.
     StateFile("guards/*.json", _json(Guard), LOCAL, NOT_RESTORED, SKIP,

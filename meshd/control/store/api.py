@@ -19,7 +19,7 @@ from meshd.config.yaml.document import Document, Key
 from meshd.control.api.operator.credentials import check_role
 from meshd.control.api.operator.roles import ANONYMOUS, Operator, Role, RoleGuard
 from meshd.control.api.requests import JSON, NO_STORE, Handler, Refusal, Response, Routes
-from meshd.control.releases.guards import ChangeGuards
+from meshd.control.guards.watch import ChangeGuards
 from meshd.control.store.apply import ChangeOptions, ChangeRefused, ChangeResult, ConfigurationChanger
 from meshd.control.store.changes import ConfigurationHistory, change_of, finding_rows, past_change, resource_rows
 from meshd.control.store.plan import (

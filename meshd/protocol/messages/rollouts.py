@@ -9,6 +9,9 @@ import attrs
 from meshd.protocol.messages.graph import MAX_NAME_LENGTH, printable
 from meshd.protocol.messages.validators import one_of
 
+ROLLOUT_LABEL: Final = "meshd.dev/rollout"
+"""The label with which a container or a sidecar asks for a Rollout of its service."""
+
 UNDECIDED: Final = "undecided"
 """The stable version is unknown, so all versions get requests."""
 STABLE: Final = "stable"

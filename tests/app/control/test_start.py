@@ -15,7 +15,7 @@ from meshd.app.control.kubernetes.remotes import RemoteClusters
 from meshd.app.control.proxies import ProxyRegistry
 from meshd.app.control.state import OpenState
 from meshd.app.control.watchers import Watchers
-from meshd.control.api.context import ApiContext, RolloutControl
+from meshd.control.api.context import ApiContext
 from meshd.control.api.orders import CertificateOrders
 from meshd.control.api.proxy.docker import DockerApi
 from meshd.control.api.proxy.handlers import ProxyApi
@@ -23,15 +23,13 @@ from meshd.control.api.server import ControlApi
 from meshd.control.ca.signing.rotation import RootRotation
 from meshd.control.graph.api import ServiceGraphApi
 from meshd.control.graph.calls import RecordedCallsApi
+from meshd.control.guards.watch import ChangeGuards
 from meshd.control.health.api import HealthApi
 from meshd.control.health.checker import Health
-from meshd.control.kubernetes.rollouts import RolloutReporter
 from meshd.control.peers.exchange import PeerExchange
 from meshd.control.peers.table import Peers
 from meshd.control.quotas.api import QuotaUsageApi
 from meshd.control.registry.proxies import NodeLimits, Nodes
-from meshd.control.releases.guards import ChangeGuards
-from meshd.control.releases.rollouts import RolloutDependencies
 from meshd.control.sources.sidecars.claim_files import ClaimFiles
 from meshd.control.sources.tombstone_file import ServiceMemory
 from meshd.control.staleness.gate import StaleGate
@@ -42,10 +40,9 @@ from meshd.control.store.history import VersionHistory
 PACKAGE = Path(meshd.app.control.__file__).parent
 PARTS = (
     *(OpenState, Ca, ProxyRegistry, Watchers, ServedApi, Explainer, RemoteClusters),
-    *(ApiContext, RolloutControl, CertificateOrders, ControlApi, ProxyApi, DockerApi, ChangeApi, QuotaUsageApi),
+    *(ApiContext, CertificateOrders, ControlApi, ProxyApi, DockerApi, ChangeApi, QuotaUsageApi),
     *(ServiceGraphApi, RecordedCallsApi, HealthApi, Health, StaleGate, RootRotation, Peers, PeerExchange),
     *(Nodes, ClaimFiles, ServiceMemory, VersionHistory, ChangeDependencies, ChangeGuards),
-    *(RolloutDependencies, RolloutReporter),
 )
 # These objects are data of the module that changes them.
 VALUES = {"explain.py": "config", "kubernetes/secret_access.py": "review", "backup/archive.py": "member"}
@@ -65,7 +62,7 @@ def test_a_part_has_defaults_only_for_limits(part):
     assert [each.name for each in defaults if not isinstance(each.default, float | NodeLimits)] == []
 
 
-@pytest.mark.parametrize("part", [OpenState, Ca, ProxyRegistry, Watchers, ApiContext, RolloutControl])
+@pytest.mark.parametrize("part", [OpenState, Ca, ProxyRegistry, Watchers, ApiContext])
 def test_a_group_of_parts_is_frozen(part):
     with pytest.raises(attrs.exceptions.FrozenInstanceError):
         setattr(object.__new__(part), attrs.fields(part)[0].name, None)

@@ -23,8 +23,8 @@ from meshd.capture.docker.messages import Policies
 from meshd.capture.docker.plan import Failure, Plan, make_plan
 from meshd.capture.docker.problems import MachineState
 from meshd.capture.docker.rules import NftFeatures
-from meshd.config.extensions.rollout import rollout_of_label
 from meshd.errors import ConfigError
+from meshd.features.rollouts.kinds import rollout_of_label
 from meshd.protocol.messages.docker import BEHIND_PASSWORD
 from tests.support.builders.containers import LABELLED, container, state_of
 from tests.support.builders.scopes import HASH

@@ -39,6 +39,7 @@ from tests.support.builders.resources import resource
 from tests.support.disturbances.plan import listed_files
 from tests.support.fakes.etcd import FakeClient, FakeEtcd
 from tests.support.mesh.control_client import root_rotation
+from tests.support.mesh.rollouts import RolloutControl
 
 CONTENTS = {"empty": b"", "cut": b'[{"a', "zeros": bytes(50)}
 DAMAGES = ("read error", "link", "too large", *CONTENTS)
@@ -228,7 +229,7 @@ async def protect(mesh):
     await mesh.service("shop", v1="v1", v2="v2")
     await mesh.apply(resource("Rollout", "shop", "{stable: v1}"))
     await mesh.sleep(2)
-    await mesh.control.components.api_context.rollouts.command(RolloutRequest("abort", "shop"), "anna")
+    await RolloutControl(mesh.control.components).command(RolloutRequest("abort", "shop"), "anna")
     mesh.control.components.authority.bans.add(Ban(IDENTITY, STOLEN, mesh.wall_clock()))
     root_rotation(mesh).prepare()
     await mesh.sleep(6)

@@ -58,7 +58,7 @@ COVERAGE = {
         "test_serving.py and test_gateways.py. Nothing is lost without an ACME authority until a certificate is near its end"
     ),
     Check.REQUESTS: "DNS and applications fail together with their requests: tests/control/health/test_checker.py",
-    Check.ROLLOUTS: "the stable version and the disk: tests/control/releases/test_rollouts.py",
+    Check.ROLLOUTS: "the stable version and the disk: tests/features/rollouts/releases/test_rollouts.py",
     Check.NOTIFICATIONS: "only a message shows an outage of the receiver: tests/control/health/notifications/",
     Check.WEBHOOKS: "they need only the API server, which is the store",
     **dict.fromkeys(

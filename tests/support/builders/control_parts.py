@@ -9,7 +9,7 @@ import trio
 
 from meshd.app.control.explain import Explainer
 from meshd.certs.local.issuer import LocalCertificates
-from meshd.control.api.context import ApiContext, ApiLimits, RolloutControl
+from meshd.control.api.context import ApiContext, ApiLimits
 from meshd.control.api.orders import CertificateOrders
 from meshd.control.graph.builder import CallReports
 from meshd.control.graph.calls import RecordedCallsApi
@@ -22,7 +22,6 @@ from meshd.control.sources.files import inline
 from meshd.control.sources.sidecars.sites import PublishedSites
 from meshd.control.sources.tombstone_file import ServiceMemory
 from meshd.control.subscribers import Subscribers
-from meshd.errors import ConfigError
 from meshd.protocol.messages.calls import ComparedNames
 from tests.support.builders.instances import activity_of, inventory_of
 
@@ -92,10 +91,6 @@ def make_explainer(documents, **given) -> Explainer:
     return Explainer(documents=documents, **defaults | given)
 
 
-async def _no_rollout(_request, _operator):
-    raise ConfigError("there is no such Rollout")
-
-
 def make_api_context(state, wall_clock, **given) -> ApiContext:
     """The context of a control plane without a store. The caller gives the CA, the publisher and the registry."""
     defaults = {
@@ -109,7 +104,7 @@ def make_api_context(state, wall_clock, **given) -> ApiContext:
         "graph": CallReports(),
         "peers": Peers(DirectoryRoster(state / "peers", wall_clock), lambda: Peer("")),
         "ordered": CertificateOrders(LocalCertificates(state / "local-ca", wall_clock), None),
-        "rollouts": RolloutControl(tuple, _no_rollout),
+        "features": (),
         "calls": UncountedCalls(None, wall_clock, lambda: None, ComparedNames, Unused()),
     }
     parts = defaults | given

@@ -9,10 +9,10 @@ import attrs
 import trio
 
 from meshd.capture.docker.containers import COMPOSE_PROJECT, COMPOSE_SERVICE, INJECT, ROLE, ROLLOUT
-from meshd.cli.deploy.docker import Docker, DockerError
-from meshd.cli.deploy.messages import MeshState, Sidecar
-from meshd.cli.deploy.project import CONFIG_HASH, Replica, Service
 from meshd.errors import ConfigError
+from meshd.features.rollouts.deploy.docker import Docker, DockerError
+from meshd.features.rollouts.deploy.messages import MeshState, Sidecar
+from meshd.features.rollouts.deploy.project import CONFIG_HASH, Replica, Service
 from meshd.protocol.messages.proxy import read, write
 from meshd.protocol.messages.rollouts import (
     ABORT,

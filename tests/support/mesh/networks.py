@@ -23,7 +23,7 @@ metadata: {name: %s, namespace: istio-system, labels: {topology.istio.io/network
 spec: {externalIPs: [%s], ports: [{name: tls, port: 15443}]}
 """
 JOURNEYS = {
-    "tests.control.releases.test_rollouts",
+    "tests.features.rollouts.releases.test_rollouts",
     "tests.journeys.test_bookinfo",
     "tests.journeys.test_edges",
     "tests.journeys.test_header_policy",

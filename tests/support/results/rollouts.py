@@ -9,7 +9,7 @@ import time
 from functools import partial
 from tempfile import TemporaryDirectory
 
-from meshd.cli.deploy.docker import DockerError
+from meshd.features.rollouts.deploy.docker import DockerError
 from tests.support.builders.resources import resource
 from tests.support.fakes.deployments import Engine, service
 from tests.support.results import docker_client

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import trio
 
 from meshd.analysis.analyzers.admission import unsupported_findings
-from meshd.analysis.analyzers.meshd.rollouts import admission_findings
 from meshd.app.control.ca import Ca
 from meshd.app.control.envoy import MAX_ADMISSION_DOCUMENTS, EnvoyWarnings
 from meshd.app.control.kubernetes.remotes import RemoteClusters
@@ -28,6 +27,7 @@ from meshd.config.yaml.document import Document
 from meshd.control.api.listener import ApiListener, ServingLimits, make_tls_handshaker
 from meshd.control.ca.authority import Authority
 from meshd.control.ca.issuer import ControlIdentity
+from meshd.control.features import FeatureParts
 from meshd.control.kubernetes.admission.ca_bundle import CHECK_INTERVAL, UninjectedPods, WebhookCaBundleUpdater
 from meshd.control.kubernetes.admission.ownership import Controllers
 from meshd.control.kubernetes.admission.server import Webhooks
@@ -78,6 +78,7 @@ def open_webhooks(
     remotes: RemoteClusters,
     *,
     documents: Callable[[], tuple[Document, ...]],
+    features: Sequence[FeatureParts],
 ) -> None:
     """Serve the webhooks with a certificate for the Service's name. ``remotes`` may call them, too."""
     settings, deps, service = startup.settings, startup.deps, startup.settings.webhook_service
@@ -98,7 +99,7 @@ def open_webhooks(
             *unsupported_findings(document, documents()),
             *envoy.of_admission(document, documents()),
             *admission_warnings(publisher.mesh, nodes, document, documents()),
-            *_rollout_warnings(document, documents()),
+            *_feature_warnings(features, document, documents()),
         ],
     )
 
@@ -168,5 +169,9 @@ async def _update_remote_webhooks(
         await trio.sleep(CHECK_INTERVAL)
 
 
-def _rollout_warnings(document: Document, cluster: tuple[Document, ...]) -> list[Finding]:
-    return admission_findings(document, cluster) if len(cluster) <= MAX_ADMISSION_DOCUMENTS else []
+def _feature_warnings(
+    features: Sequence[FeatureParts], document: Document, cluster: tuple[Document, ...]
+) -> list[Finding]:
+    if len(cluster) > MAX_ADMISSION_DOCUMENTS:
+        return []
+    return [finding for feature in features for finding in feature.admission_warnings(document, cluster)]

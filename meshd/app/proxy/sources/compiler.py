@@ -17,7 +17,6 @@ from meshd.analysis.analyzers.differences import ProxyDifferences, reported_find
 from meshd.analysis.analyzers.incremental import IncrementalAnalysis
 from meshd.analysis.analyzers.meshd.envoy import documents_for_envoy
 from meshd.analysis.analyzers.meshd.protections import without_explained
-from meshd.analysis.analyzers.meshd.rollouts import without_control_plane
 from meshd.app.findings import FindingLog, error_lines, without_applied_trust_domain
 from meshd.app.proxy.status import Diagnostics
 from meshd.certs.spiffe.svid import IdentitySource, SecretMaterial
@@ -35,6 +34,7 @@ from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.model.secrets import available_secret_names, find_secret
 from meshd.config.yaml.document import Document
 from meshd.errors import ConfigError, ProblemKind, RuntimeProblem
+from meshd.features import FEATURES, load_part
 from meshd.net.owners import Contained, Owner, report_resource_bug
 from meshd.protocol.messages.problems import subject_of
 from meshd.protocol.snapshot.listener import FilterChain, Listener
@@ -206,7 +206,9 @@ class LocalCompiler:
         if analysis.error is not None:
             self._analysis = IncrementalAnalysis()
         findings = without_applied_trust_domain(merged.findings, mesh.config.trustDomain, self._scope.trust_domain)
-        self._source_findings = (*findings, *self._quarantine.findings, *without_control_plane(documents))
+        self._source_findings = (*findings, *self._quarantine.findings)
+        if "rollouts" in FEATURES:
+            self._source_findings += tuple(load_part("rollouts", "without_control_plane")(documents))
         self._apply_error = ""
         try:
             if change is Change.CONTENT:

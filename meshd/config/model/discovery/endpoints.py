@@ -13,11 +13,10 @@ from typing import Any, Final
 
 import attrs
 
-from meshd.config.extensions.rollout import Rollout, deciding_rollout, service_key
 from meshd.config.kinds.fields import Map, UntypedResource
 from meshd.config.kinds.mesh.config import MeshConfig
 from meshd.config.kinds.networking.entries import ServiceEntry
-from meshd.config.kinds.registry import CORE, GATEWAY_API
+from meshd.config.kinds.registry import CORE, GATEWAY_API, MESHD
 from meshd.config.model.discovery.accounts import AccountRestrictions, RestrictedService, RestrictedServiceIndex
 from meshd.config.model.discovery.clusters import with_location
 from meshd.config.model.discovery.kubernetes import (
@@ -41,7 +40,7 @@ from meshd.config.model.discovery.services import (
     merge_services_by_visibility,
     precedence,
 )
-from meshd.config.model.discovery.split import split_of
+from meshd.config.model.discovery.split import deciding_rollout, service_key, split_of
 from meshd.config.model.discovery.workloads import (
     EXCLUDED_FROM,
     SERVICE_NAME,
@@ -98,7 +97,7 @@ def _affects_services(document: Document) -> bool:
     if document.kind in ("Pod", "Node"):
         return document.key.group == CORE
     if document.kind == "Rollout":
-        return isinstance(document.resource, Rollout)
+        return document.key.group == MESHD and not isinstance(document.resource, UntypedResource)
     # The Gateways of the Gateway API may be entries into networks.
     is_typed = not isinstance(document.resource, UntypedResource)
     return is_typed and (document.kind == "Gateway") == (document.key.group == GATEWAY_API)

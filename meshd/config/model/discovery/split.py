@@ -15,6 +15,7 @@ from typing import Any, TypeVar
 import attrs
 
 from meshd.config.kinds.fields import Map
+from meshd.config.model.hosts import resolve
 from meshd.config.yaml.document import Document
 from meshd.protocol.messages.builds import BUILD, TEMPLATE_HASH, BuildKey, build_key
 from meshd.protocol.messages.rollouts import version_name
@@ -172,3 +173,13 @@ def split_of(document: Document) -> Split | None:
         return attrs.evolve(Split(**document.status), cookie_steps=rollout.percentages if rollout.versionCookie else ())
     stable = document.resource.stable
     return Split(stable, summary=f"{stable} is stable") if stable else None
+
+
+def service_key(document: Document) -> tuple[str, str]:
+    """The host and the namespace of a Rollout's service."""
+    return resolve(document.resource.service or document.name, document.namespace), document.namespace
+
+
+def deciding_rollout(documents: Iterable[Document]) -> Document | None:
+    """The one that counts among the Rollouts of a service: the oldest, but rather a written one than that of a label."""
+    return min(documents, key=lambda each: (each.derived, each.age_key), default=None)

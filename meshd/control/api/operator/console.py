@@ -23,7 +23,6 @@ from meshd.control.api.context import ApiContext
 from meshd.control.api.operator.handlers import (
     handle_explain_request,
     list_findings,
-    list_rollouts,
     ordered_certificates,
     show_configuration,
 )
@@ -40,6 +39,7 @@ from meshd.control.api.server import (
     resource_request_limits,
     serve_request,
 )
+from meshd.control.features import ConsolePage
 from meshd.control.registry.targets import Relay, control_targets, encode_targets, proxy_targets
 from meshd.control.sources.supervisor import SourceStatus
 from meshd.net.abc import Connection
@@ -268,9 +268,6 @@ class OperatorApi:
                 return await handle_explain_request(
                     self._context, self._api.list_nodes, await read_body(stream, limits)
                 )
-            case "rollouts":
-                message = "the console cannot promote, abort or retry releases"
-                raise Refusal(403, "not_admin", message, hint="use the API at port 15012, with the role editor")
             case "quotas":
                 return await self._for_mesh(stream, handlers.quotas.show)
             case "wait":
@@ -278,6 +275,8 @@ class OperatorApi:
                 return await self._for_mesh(stream, lambda request: changes.answer(wait, request.body, ANONYMOUS))
             case "traffic":
                 return await self._context.calls.answer(await read_body(stream, resource_request_limits(limits)))
+        if page := self._feature_pages().get(f"/debug/{name}"):
+            return await page.post()
         if change_handler := changes.by_name.get(name):
             body = await read_body(stream, resource_request_limits(limits))
             return await changes.answer(
@@ -330,26 +329,30 @@ class OperatorApi:
                 return await ordered_certificates(self._context)
             case "/debug/quotas":
                 return await self._for_mesh(stream, self._api.operator_handlers.quotas.show)
-            case "/debug/rollouts":
-                return await list_rollouts(self._context)
             case "/debug/statistics":
                 return Response(200, json.dumps(self.statistics()).encode())
             case "/debug/authority":
                 return Response(200, json.dumps(attrs.asdict(self._context.rotation.report)).encode())
             case "/debug/sources":
                 return Response(200, json.dumps([attrs.asdict(each) for each in self._sources()]).encode())
+        pages = self._feature_pages()
+        if page := pages.get(path_of(stream)):
+            return await page.get()
         return refusal_response(
             Refusal(
                 404,
                 "not_found",
                 "the available paths are / (the console), /ready, /metrics, /debug/nodes, /debug/graph, "
                 "/debug/calls, /debug/verdict, /debug/health, /debug/findings, /debug/certificates, /debug/sources, "
-                "/debug/authority, /debug/quotas, /debug/rollouts, /debug/statistics, /debug/prometheus, "
+                f"/debug/authority, /debug/quotas, {', '.join((*pages, ''))}/debug/statistics, /debug/prometheus, "
                 f"{', '.join((*self._others, ''))}"
                 "and (POST) /debug/explain, /debug/describe, /debug/configuration, /debug/requests, "
                 "/debug/traffic",
             )
         )
+
+    def _feature_pages(self) -> dict[str, ConsolePage]:
+        return {f"/debug/{name}": page for feature in self._context.features for name, page in feature.pages.items()}
 
     def _list_targets(self, stream: ServerStream) -> Response:
         """Respond to Prometheus' HTTP service discovery."""

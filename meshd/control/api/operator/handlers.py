@@ -61,7 +61,6 @@ from meshd.protocol.messages.proxy import (
     read,
     write,
 )
-from meshd.protocol.messages.rollouts import RolloutRequest, RolloutsResponse
 from meshd.protocol.snapshot.codec import cached_codec
 from meshd.protocol.snapshot.decoder import decode
 from meshd.protocol.snapshot.root import Snapshot
@@ -92,17 +91,6 @@ async def show_configuration(context: ApiContext, request: Request) -> Response:
         ) from error
     dump = cached_codec(Snapshot).write(snapshot if published.packed is None else published.packed.unpack(snapshot))
     return uncached_response(write(ConfigurationResponse(json.dumps(mask_data(dump)))))
-
-
-async def list_rollouts(context: ApiContext) -> Response:
-    """``GET /v1/rollouts``.
-
-    Raises:
-        Refusal: there is no configuration yet, and an empty list would be wrong.
-    """
-    if context.publisher.mesh is None:
-        raise Refusal(503, "not_ready", "the control plane has no configuration yet", retry_after=1.0)
-    return uncached_response(write(RolloutsResponse(context.rollouts.rows())))
 
 
 def find_connected_proxy(context: ApiContext, wanted: str) -> Node:
@@ -182,8 +170,6 @@ class OperatorApiHandlers:
             (b"POST", "/v1/certificates/retry"): self._restrict(Role.EDITOR, "retry orders", self._retry_orders),
             (b"GET", "/v1/registrations"): self._restrict(Role.VIEWER, "list registrations", self._registrations),
             (b"POST", "/v1/forget"): self._restrict(Role.EDITOR, "remove services", self._forget),
-            (b"GET", "/v1/rollouts"): for_viewers("see the Rollouts", lambda _: list_rollouts(context)),
-            (b"POST", "/v1/rollouts"): self._restrict(Role.EDITOR, "promote, abort or retry releases", self._rollout),
             (b"POST", "/v1/notifications/test"): self._restrict(Role.EDITOR, "send test messages", self._test_receiver),
             (b"GET", "/v1/tokens"): self._restrict(Role.ADMIN, "list join tokens", self._tokens),
             (b"POST", "/v1/tokens"): self._restrict(Role.ADMIN, "create join tokens", self._create_token),
@@ -191,6 +177,11 @@ class OperatorApiHandlers:
             **BanApi(context).handlers(self._restrict),
             **self.quotas.handlers(self._restrict),
             **self.changes.handlers(self._restrict),
+            **{
+                route: handler
+                for feature in context.features
+                for route, handler in feature.operator_routes(self._restrict).items()
+            },
         }
 
     def _restrict(self, role: Role, action: str, handler: OperatorHandler) -> Handler:
@@ -202,10 +193,6 @@ class OperatorApiHandlers:
 
     async def _operator(self, _: Request, operator: Operator) -> Response:
         return Response(200, write(OperatorResponse(operator.name, operator.role.word)))
-
-    async def _rollout(self, request: Request, operator: Operator) -> Response:
-        row = await self._context.rollouts.command(read(RolloutRequest, request.body), operator.name)
-        return uncached_response(write(RolloutsResponse((row,))))
 
     async def _test_receiver(self, request: Request, operator: Operator) -> Response:
         message = read(NotificationTest, request.body)

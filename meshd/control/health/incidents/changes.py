@@ -7,7 +7,7 @@ from itertools import takewhile
 from typing import Final
 
 from meshd.config.model.hosts import covers
-from meshd.control.releases.rises import Scope
+from meshd.control.guards.rises import Scope
 from meshd.control.store.changes import Change
 
 MAX_SCOPES: Final = 1000

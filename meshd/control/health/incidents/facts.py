@@ -20,6 +20,7 @@ from meshd.control.graph.builder import (
 )
 from meshd.control.graph.events import CHANGE
 from meshd.control.graph.routes import Route
+from meshd.control.guards.verdict import percent
 from meshd.control.health.incidents import measures
 from meshd.control.health.incidents.causes import Cause
 from meshd.control.health.incidents.events import before_text, events_before, start_after_text
@@ -38,7 +39,6 @@ from meshd.control.health.incidents.text import (
     service_name,
 )
 from meshd.control.instances.instance import Instance
-from meshd.control.releases.verdict import percent
 from meshd.protocol.messages.rollouts import version_name
 from meshd.text import first_names
 

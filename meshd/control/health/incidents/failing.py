@@ -6,9 +6,9 @@ from collections.abc import Iterable, Sequence
 
 import attrs
 
+from meshd.control.guards.rises import SuspectChange
 from meshd.control.health.incidents.entries import Entry
 from meshd.control.health.requests import RecentRequests
-from meshd.control.releases.rises import SuspectChange
 from meshd.protocol.messages.health import ERROR, Line
 
 

@@ -13,8 +13,8 @@ import attrs
 from meshd.control.graph import builder
 from meshd.control.graph.builder import FIRST_BUCKET, REQUESTS, WAITING, duration_quantile
 from meshd.control.graph.reasons import REASON_COUNTERS
+from meshd.control.guards.verdict import MAX_REDIRECTED, Limits, Sample, Verdict, compare_outcomes
 from meshd.control.health.incidents.history import Calls
-from meshd.control.releases.verdict import MAX_REDIRECTED, Limits, Sample, Verdict, compare_outcomes
 from meshd.protocol.messages import reasons
 from meshd.protocol.messages.graph import DURATION_BUCKETS
 

@@ -9,9 +9,9 @@ from typing import Final
 import attrs
 
 from meshd.control.graph.builder import SLOT
+from meshd.control.guards.verdict import Verdict
 from meshd.control.health.incidents.history import ALL, SERVED, History, Interval, Part, Subject, View
 from meshd.control.health.incidents.measures import MIN_EXCESS, Comparison, Kind, Measure, Share
-from meshd.control.releases.verdict import Verdict
 
 MAX_NAMED_PARTS: Final = 3
 MIN_LEAD: Final = 4.0

@@ -19,12 +19,12 @@ import attrs
 
 from meshd.control.graph.builder import MINUTE, REQUESTS, SLOT, duration_quantile, good_calls
 from meshd.control.graph.reasons import reasons_in
+from meshd.control.guards.verdict import USUAL_HANGING, Verdict
 from meshd.control.health.incidents import measures
 from meshd.control.health.incidents.history import ALL, SERVED, Calls, History, Interval, Part, Subject, Timeline, View
 from meshd.control.health.incidents.measures import MIN_USUAL_CALLS, Comparison, Kind, Measure, Share
 from meshd.control.health.incidents.pauses import unusual_pause
 from meshd.control.health.requests import WARNING_THRESHOLD
-from meshd.control.releases.verdict import USUAL_HANGING, Verdict
 from meshd.protocol.messages.reasons import GRPC_PREFIX
 
 WINDOWS: Final = (15, 30, 60, 120, 300, 900)

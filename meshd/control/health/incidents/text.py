@@ -7,9 +7,9 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from meshd.control.graph.builder import HOUR, UNKNOWN_CALLERS, UNKNOWN_HOSTS, WAITING, duration_quantile
+from meshd.control.guards.verdict import percent
 from meshd.control.health.incidents.measures import LATENCY_FACTOR, Comparison, Kind
 from meshd.control.instances.instance import Instance, clock_text, short_names
-from meshd.control.releases.verdict import percent
 from meshd.durations import describe_milliseconds
 from meshd.protocol.messages.operator import GraphNode
 from meshd.protocol.messages.outcomes import HANG_TIME

@@ -21,13 +21,10 @@ from typing import Any
 import attrs
 
 from meshd.config.documents.source import Entry, GeneratedEntries
-from meshd.config.extensions.rollout import LABEL as ROLLOUT_LABEL
-from meshd.config.extensions.rollout import LABEL_PROBLEM, Rollout, rollout_of_label
 from meshd.config.kinds.fields import Map
 from meshd.config.kinds.kubernetes import Service, ServicePort
 from meshd.config.kinds.networking.entries import WorkloadEntry
 from meshd.config.kinds.problems import Level
-from meshd.config.kinds.registry import MESHD
 from meshd.config.model.discovery.localities import NETWORK
 from meshd.config.model.discovery.networks import SYSTEM_NAMESPACES
 from meshd.config.model.discovery.services import ADDED_PORT, ANY_HTTP, HTTP_PORT, STICKY_LABEL, is_sticky
@@ -51,7 +48,7 @@ from meshd.config.model.replacement import (
     with_default_labels,
 )
 from meshd.config.yaml.document import Document
-from meshd.errors import ConfigError
+from meshd.features import FEATURES, load_part
 from meshd.grouping import grouped
 from meshd.incremental.persistent import SortedMap, difference, update_groups
 from meshd.net.address import is_loopback
@@ -61,6 +58,7 @@ from meshd.protocol.messages.intercepts import is_intercept
 from meshd.protocol.messages.long_polls import long_polls_annotation
 from meshd.protocol.messages.problems import ApplicationFault
 from meshd.protocol.messages.proxy import WORKLOAD_NAME, RegisteredWorkload, write
+from meshd.protocol.messages.rollouts import ROLLOUT_LABEL
 from meshd.protocol.snapshot.tunnels import tunnel_host
 
 ORIGIN = REGISTRATION
@@ -296,20 +294,15 @@ def _moved_site_ports(workloads: Sequence[Workload]) -> dict[tuple[str, int], se
 
 
 def _labelled_rollout(namespace: str, service: str, members: Sequence[Workload]) -> Iterable[Document]:
-    """Return the Rollout that a label asks for. Its name differs from that of a written one, which has priority."""
+    """Return the Rollout that a label asks for."""
     labels = (dict(member.registration.labels) for member in members)
     # The newest container has the value that the user has written last.
     values = {(-creation_time(each), each[ROLLOUT_LABEL]) for each in labels if ROLLOUT_LABEL in each}
-    for _, value in sorted(values):
-        try:
-            rollout, annotations = rollout_of_label(value, service), {}
-        except ConfigError as error:
-            # A typing error must not release a version without a check.
-            rollout, annotations = Rollout(service), {LABEL_PROBLEM: str(error)}
-        if rollout is not None:
-            document = Document("Rollout", f"{MESHD}/v1", namespace, f"{service}.label", rollout, ORIGIN, derived=True)
-            return (attrs.evolve(document, annotations=Map(annotations)),)
-    return ()
+    if not values or "rollouts" not in FEATURES:
+        return ()
+    newest_first = [value for _, value in sorted(values)]
+    document = load_part("rollouts", "labelled_rollout")(newest_first, namespace, service, ORIGIN)
+    return () if document is None else (document,)
 
 
 def _has_container(members: Sequence[Workload]) -> bool:
@@ -334,6 +327,8 @@ def refusal_of(mesh: Mesh, workload: Workload) -> str:
         return ""
     group = mesh.workload_groups.get((workload.namespace, workload.registration.group))
     labels = dict(workload.labels)
+    if ROLLOUT_LABEL in labels and "rollouts" not in FEATURES:
+        return f"this build of meshd has no Rollouts: remove the label {ROLLOUT_LABEL}"
     if group is not None:
         labels = labels_in_group(group, labels)
     return mesh.restrictions.refusal(workload.namespace, workload.service_account, labels)

@@ -7,8 +7,8 @@ from itertools import groupby
 import attrs
 import pytest
 
+from meshd.control.guards.rises import Scope
 from meshd.control.health.incidents.watch import MAX_SEARCHES
-from meshd.control.releases.rises import Scope
 from meshd.control.store.changes import Change
 from tests.control.health.incidents.simulation import PAGE, START, Shop, host_of, live_healthy
 

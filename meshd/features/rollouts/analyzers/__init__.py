@@ -1,0 +1,1 @@
+"""Finds the services, routes and Deployments with which a Rollout cannot work."""

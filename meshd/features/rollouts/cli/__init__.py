@@ -1,0 +1,1 @@
+"""``meshd rollout``. ``command.py`` has its subcommands, and ``client.py`` their requests."""
