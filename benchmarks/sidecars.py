@@ -244,7 +244,7 @@ class Sidecar:
         applied = json.dumps({"applied": self.version, "refused": "", "reason": ""})
         return (
             f"meshd-format: {FORMAT}\r\nmeshd-status: {applied}\r\nmeshd-bundle: {self._bundle}\r\n"
-            f"meshd-tells: requests\r\nmeshd-news: 262144\r\n"
+            f"meshd-news: 262144\r\n"
         )
 
     def _take(self, head: bytes, body: bytes) -> Talk:

@@ -243,11 +243,6 @@ rules:
   resources: [secrets]
   resourceNames: [meshd-state]
   verbs: [update]
-# A control plane of 0.8.0 that starts during an upgrade waits until it may look for these
-- apiGroups: [""]
-  resources: [podtemplates, persistentvolumeclaims]
-  resourceNames: [meshd-volume, meshd-control]
-  verbs: [get]
 # Gateways that were there before the webhook are made anew
 - apiGroups: [""]
   resources: [pods]

@@ -22,17 +22,7 @@ CODE_BLOCK = re.compile(r"(^ *```.*?^ *```$)", re.MULTILINE | re.DOTALL)
 STYLE = ".md-typeset td code { word-break: normal; }\n.md-typeset table:not([class]) th { min-width: 0; }\n"
 CHANGELOG = "changelog.md"
 """The page of the site for CHANGELOG.md, which is outside docs/."""
-MOVED_PAGES = {
-    "install/docker.md": "install/compose.md",
-    "install/docker-gaps.md": "install/compose.md#closed-networks",
-    "observe/compose.md": "install/compose-operations.md",
-    "reference/compose-attributes.md": "reference/compose.md#compose-attributes",
-    "reference/compose-override.md": "reference/compose.md#the-override-file",
-    "concepts/failure-modes.md": "operate/recover.md",
-    "concepts/stored-data.md": "reference/state.md#personal-data-and-retention",
-    "install/from-0.7.md": "install/upgrade.md#releases-before-080",
-    "reference/older-releases.md": "install/upgrade.md#releases-before-080",
-}
+MOVED_PAGES: Mapping[str, str] = {}
 """The pages of the last release that the site redirects, so that bookmarks keep working."""
 
 Navigation = list[dict[str, "str | Navigation"]]

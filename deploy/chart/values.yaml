@@ -115,8 +115,6 @@ control:
   replicas: 2
   # The ID of a root whose key is lost. The control plane then creates a new CA (docs/kubernetes/state.md).
   abandonRoot: ""
-  # false removes the permission to look for a volume, which control planes of 0.8.0 need if they had the value true.
-  migrateVolume: true
   # meshConfig.trustDomain has priority.
   trustDomain: cluster.local
   # Whether operators may change the mesh's configuration by meshd apply, delete and rollback: the control plane writes it

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -35,8 +35,8 @@ from meshd.protocol.messages.proxy import (
     RECALL_HEADER,
     STATUS_HEADER,
     TAP_HEADER,
-    TAP_SUPPORT_HEADER,
     PollStatus,
+    format_of,
     write,
 )
 from meshd.protocol.snapshot import decoder, merkle
@@ -48,7 +48,7 @@ from meshd.protocol.snapshot.decoder import (
     split_off_services,
     split_response,
 )
-from meshd.protocol.snapshot.formats import FORMAT
+from meshd.protocol.snapshot.formats import FIRST_FORMAT, FORMAT, unsupported_release
 from meshd.protocol.snapshot.migration import with_service_listeners
 from meshd.protocol.snapshot.root import SecretRef, Snapshot
 
@@ -94,7 +94,6 @@ class ConfigPoller:
         keystore: Keystore | None,
         bundle_version: Callable[[], str],
         report_headers: Callable[[], ReportHeaders],
-        check_release: Callable[[Channel], Awaitable[None]],
         shared: SharedParts | None = None,
     ) -> None:
         """Create a poller without a configuration.
@@ -106,7 +105,6 @@ class ConfigPoller:
             keystore: Stores the applied configuration, if there is one.
             bundle_version: Returns the version of the trusted roots.
             report_headers: Returns the reports for a poll.
-            check_release: Raises ``ConfigError`` if the control plane of a channel has an unsupported release.
             shared: Has what other proxies of this process have already downloaded.
         """
         self._limits = control.config.limits
@@ -117,7 +115,7 @@ class ConfigPoller:
         self._keystore = keystore
         self._bundle_version = bundle_version
         self._report_headers = report_headers
-        self._check_release = check_release
+        self._failover = control.failover
         self._shared = shared
         self.applied = ""
         self.confirmed = ""
@@ -221,10 +219,11 @@ class ConfigPoller:
         self.announced_bundle = ""
         request = self._poll_request(versions, waits=waits)
         is_loading = self.confirmed != self.applied
+        address = self._failover.current
         reply = await channel.request(request)
-        if reply.status == 200 and FORMAT_HEADER not in reply.headers:
-            # Gate for format 13: a control plane of 0.8.0 does not name its format here, and neither does an older one.
-            await self._check_release(channel)
+        if reply.status == 200 and format_of(reply.headers) < FIRST_FORMAT:
+            self._failover.leave(address)
+            raise ConfigError(unsupported_release(f"the control plane at {address}"))
         self._origin.take_stamp(reply.headers)
         self.announced_bundle = (reply.headers.get(BUNDLE_HEADER) or b"").decode("ascii", "replace")
         try:
@@ -276,7 +275,6 @@ class ConfigPoller:
             *self.status_headers(),
             *self._origin.headers(),
             (BUNDLE_HEADER, self._bundle_version().encode()),
-            (TAP_SUPPORT_HEADER, b"requests"),
             (NEWS_HEADER, str(MAX_INLINE_SIZE).encode()),
             *self._report_headers(),
         ]

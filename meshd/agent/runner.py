@@ -44,7 +44,6 @@ from meshd.certs.credentials import Credentials
 from meshd.certs.renewal import Freshness
 from meshd.certs.spiffe.svid import Identity
 from meshd.certs.storage import Keystore
-from meshd.errors import ConfigError
 from meshd.net.address import Address
 from meshd.net.owners import Contained, Owner, run_job, run_owned
 from meshd.net.timers import next_tick
@@ -106,7 +105,6 @@ class Agent:
             keystore=self._keystore,
             bundle_version=lambda: self._enrolment.bundle_version,
             report_headers=self._report_headers,
-            check_release=self._check_release,
             shared=deps.shared_parts,
         )
         self.call_reports = CallReportSender(deps.rng, callbacks.calls, self._save_compared_names)
@@ -543,15 +541,6 @@ class Agent:
             return False
         self._contact.worked("registration")
         return True
-
-    async def _check_release(self, channel: Channel) -> None:
-        """Register again, because that response names the format. Leave a control plane that is too old."""
-        address = self._failover.current
-        try:
-            await self._registrars[address].register(channel)
-        except ConfigError:
-            self._failover.leave(address)
-            raise
 
     async def _answer_queries(self, channel: Channel, result: PollResult, fetch_page: FetchPage | None) -> None:
         # This is rarely necessary.

@@ -389,10 +389,6 @@ class MeshFlags(NamedTuple):
             "control planes. --state is then only a copy.",
         ),
     ] = None
-    state_volume: Annotated[
-        str,
-        typer.Option("--state-volume", metavar="NAME", hidden=True, help="Ignored. The chart of 0.8.0 sets it."),
-    ] = ""
     abandon_root: Annotated[
         str,
         typer.Option(
@@ -501,7 +497,7 @@ def control(
         **shared.other_flags(admission, "proxy_pull_secret", "secret_reader"),
         secret_readers=tuple(admission.secret_reader or ()),
         proxy_pull_secrets=tuple(admission.proxy_pull_secret or ()),
-        **shared.other_flags(mesh, "mesh_config", "mesh_networks", "state_volume"),
+        **shared.other_flags(mesh, "mesh_config", "mesh_networks"),
         mesh=MeshFiles(mesh.mesh_config, mesh.mesh_networks),
         **shared.other_flags(identities),
         **shared.other_flags(nodes, "docker_nodes", "node_account"),

@@ -38,7 +38,7 @@ REMOVED_NAMES: Final = {
     "MESHD_EVAL_ATTRIBUTES": "file",
     "MESHD_UP_FILE": "procfile",
 }
-"""Gate for 0.8.0, which read these undocumented variables: the flag that replaces each one.
+"""COMPAT(0.9.0): its manual says that these removed variables stop their commands. The values are their new flags.
 
 A warning is not enough for them, because the command would succeed with other files or another mesh.
 """

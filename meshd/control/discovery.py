@@ -36,10 +36,7 @@ MAX_DESCRIPTOR_SIZE = 512 * 1024
 
 @attrs.frozen
 class LocalDescriptor:
-    """The information that a control plane gives to its user's other processes.
-
-    Do not add a field: the commands and proxies of 0.8.0 accept exactly these.
-    """
+    """The information that a control plane gives to its user's other processes."""
 
     url: str
     """``https://127.0.0.1:15012``."""

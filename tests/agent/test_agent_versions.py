@@ -87,17 +87,20 @@ async def test_what_it_may_not_do_without_is_refused_and_the_control_plane_hears
 ACCEPTED = b'{"ttl":30,"spiffe_id":"spiffe://cluster.local/ns/default/sa/reviews"}'
 
 
+async def test_a_control_plane_that_cannot_read_the_registration_needs_an_upgrade(control, sidecar):
+    response = fixed_response(400, b'{"code":"bad_request","message":"unknown field"}')
+    control.interfere = at_path("/v1/registration", response)
+    await trio.sleep(12)
+    assert "upgrade the control plane" in sidecar.agent.status.problem
+
+
 @pytest.mark.parametrize(
-    ("response", "problem"),
-    [
-        (fixed_response(200, ACCEPTED), "is older than meshd 0.8.0"),
-        (fixed_response(200, ACCEPTED, meshd_format=str(FIRST_FORMAT - 1)), "is older than meshd 0.8.0"),
-        (fixed_response(400, b'{"code":"bad_request","message":"unknown field"}'), "upgrade the control plane"),
-    ],
-    ids=["no format", "old format", "unknown field"],
+    "response",
+    [fixed_response(200, ACCEPTED), fixed_response(200, ACCEPTED, meshd_format=str(FIRST_FORMAT - 1))],
+    ids=["no format", "old format"],
 )
 async def test_a_control_plane_of_an_unsupported_release_changes_no_configuration(
-    control, sidecar, monkeypatch, response, problem
+    control, sidecar, monkeypatch, response
 ):
     with monkeypatch.context() as old_release:
         old_release.setattr("meshd.control.api.proxy.handlers.FORMAT_HEADER", b"other")
@@ -105,7 +108,7 @@ async def test_a_control_plane_of_an_unsupported_release_changes_no_configuratio
         control.publish(reviews=snapshot("two"))
         await trio.sleep(12)
         assert (sidecar.agent.status.ready, mark_of(sidecar.applied[-1])) == (True, "one")
-        assert problem in sidecar.agent.status.problem
+        assert "is older than meshd 0.9.0" in sidecar.agent.status.problem
     control.interfere = None
     await trio.sleep(15)
     assert (mark_of(sidecar.applied[-1]), sidecar.agent.status.problem) == ("two", "")

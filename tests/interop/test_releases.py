@@ -121,11 +121,12 @@ def synced(machine: UnitMachine) -> None:
     until(check, "the proxies do not run the current configuration")
 
 
-def only_asks_for_the_upgrade(machine: UnitMachine) -> bool:
-    """Whether ``meshd check`` finds only the old release. The policy and the denied requests of this test cause warnings."""
+def has_no_problems(machine: UnitMachine) -> bool:
+    """Whether ``meshd check`` finds at most the old release. The policy and the denied requests of this test cause warnings."""
     lines = [line for line in meshd(machine, "check") or () if line["check"] not in ("configuration", "requests")]
-    problems = [line for line in lines if line["part"] in ("control plane", "proxies") and line["state"] != "ok"]
-    return [(line["state"], "on an old release" in line["text"]) for line in problems] == [("warning", True)]
+    lines = [line for line in lines if line["part"] in ("control plane", "proxies")]
+    states = {line["state"] for line in lines if "on an old release" not in line["text"]}
+    return states == {"ok"}
 
 
 def assert_banned(machine: UnitMachine, token: dict[str, str]) -> None:
@@ -190,7 +191,7 @@ def upgrade_and_rollback(machine: UnitMachine, token: dict[str, str]) -> None:
         machine.follow(block)
     assert (machine.root / "var/lib/meshd/control/ca/root.pem").read_bytes() == root
     synced(machine)
-    until(lambda: only_asks_for_the_upgrade(machine), "meshd check reports a problem of the old proxies")
+    until(lambda: has_no_problems(machine), "meshd check reports a problem of the old proxies")
     assert_banned(machine, token)
     replace_root(machine)
     assert meshd(machine, "quota")

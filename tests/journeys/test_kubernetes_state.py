@@ -38,8 +38,7 @@ class Pod(ReplicaMachine):
         self.url = f"https://127.0.0.1:{self.port}"
         self.console = f"127.0.0.1:{free_port()}"
         self.alone = ("control", "--store", store, "--listen", f"127.0.0.1:{self.port}", "--console", self.console)
-        # The chart of 0.8.0 sets the last flag.
-        self.command = (*self.alone, "--state-secret", "meshd-system/meshd-state", "--state-volume", "meshd-volume")
+        self.command = (*self.alone, "--state-secret", "meshd-system/meshd-state")
 
     def run(self, *arguments):
         code, text = finished(self.home, *arguments)

@@ -98,14 +98,13 @@ def wait_mesh(node):
         wait_replaced(node, namespace)
 
 
-def upgrade(node, *, has_errors=False):
+def upgrade(node):
     """The steps of the manual until the control planes and the gateways are new."""
     check, control, _sidecars, _versions = blocks("operate", "Upgrade")
     node.until(check)
     steps, _, check = control.strip().rpartition("\n")
     node.run(steps)
-    if not has_errors:
-        node.until(check)
+    node.until(check)
     wait_replaced(node, "meshd-system")
 
 

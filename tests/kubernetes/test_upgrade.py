@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import shutil
 
 import pytest
@@ -76,7 +75,7 @@ def test_an_upgrade_and_a_rollback_keep_the_state_and_lose_no_request(node):
     assert {"before", "after"} <= set(node.run(f"{CONTROL} meshd operator list").split())
 
 
-def test_an_upgrade_finishes_the_updates_that_wait_for_min_ready_seconds(node):
+def test_an_upgrade_finishes_the_updates_that_wait_for_a_verdict(node):
     values = "control: {replicas: 1}\ngateway: {replicas: 1}"
     (node.directory / "meshd-values.yaml").write_text(f"image: {IMAGE}\n{values}")
     node.run(blocks("install", "2. Install the mesh")[0])
@@ -85,26 +84,19 @@ def test_an_upgrade_finishes_the_updates_that_wait_for_min_ready_seconds(node):
     good, bad = (Fleet(node, [Site(replicas, has_rollout=True)]) for replicas in (2, 1))
     for fleet, status in ((good, 200), (bad, 500)):
         fleet.install()
-        # The timer applies only to the new pod, as if the stable ones had run for longer.
-        fleet.kubectl("rollout pause deployment/web")
         tag = fleet.deploy(status)
-        set_min_ready_seconds(fleet, 3600)
-        fleet.kubectl("rollout resume deployment/web")
         # Without requests, there is no verdict.
         fleet.wait_status("phase", "Progressing")
 
-    upgrade(node, has_errors=True)
-    node.until(f"{CONTROL} meshd analyze || true", "MD0218")
+    upgrade(node)
     with good.load(), bad.load():
         bad.wait_status("phase", "Failed")
         bad.wait(lambda site: not all(map(is_ready, bad.pods(site))))
         good.wait_status("phase", "Promoted")
-        for fleet in (good, bad):
-            set_min_ready_seconds(fleet, 0)
         good.wait_complete(tag)
         bad.assert_held()
 
-        # From now on, the verdict holds an update, although the stable pod still has the old sidecar.
+        # The verdict also holds the next update, although the stable pod still has the old sidecar.
         bad.set_step("1h")
         repair = bad.deploy()
         bad.wait_calls(20, repair)
@@ -112,9 +104,3 @@ def test_an_upgrade_finishes_the_updates_that_wait_for_min_ready_seconds(node):
         bad.set_step("5s")
         bad.wait_complete(repair)
         assert [call for call in good.calls(*good.sites) if not call.startswith("200 ")] == []
-
-
-def set_min_ready_seconds(fleet, seconds):
-    strategy = {"rollingUpdate": {"maxSurge": "100%", "maxUnavailable": 0}}
-    spec = {"minReadySeconds": seconds, "progressDeadlineSeconds": seconds + 600, "strategy": strategy}
-    fleet.kubectl(f"patch deployment/web --patch '{json.dumps({'spec': spec})}'")

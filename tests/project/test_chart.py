@@ -119,15 +119,6 @@ def test_the_control_plane_cannot_add_containers_to_pods() -> None:
     assert "ephemeralcontainers" not in chart.render({})
 
 
-def test_a_control_plane_of_0_8_0_may_look_for_its_volume() -> None:
-    def verbs(**values: Any) -> list[list[str]]:
-        rules = rendered(control=values)["Role", "meshd-control"]["rules"]
-        return [rule["verbs"] for rule in rules if "podtemplates" in rule["resources"]]
-
-    assert verbs() == [["get"]]
-    assert verbs(migrateVolume=False) == []
-
-
 def test_the_url_of_the_webhook_stays_in_its_secret() -> None:
     assert "--notify-file" not in control_flags(rendered())
     found = rendered(control={"notifySecret": "chat"})
@@ -472,6 +463,7 @@ def test_the_schema_names_each_misspelt_value(capfd) -> None:
         "10d0978b0",
         "7263e8592",
         "2952e8162",
+        "45fcb2493",
     ],
 )
 def test_the_values_of_earlier_releases_work_without_newer_defaults(commit, tmp_path, monkeypatch) -> None:

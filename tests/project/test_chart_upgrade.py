@@ -18,6 +18,8 @@ pytestmark = [
 
 COMMIT_WITH_VOLUME = "7f30aa0e"
 """Its chart keeps the CA on the claim meshd-control."""
+COMMIT_THAT_MOVES_STATE = "2952e8162"
+"""Its control plane moves the state from the claim to Secrets."""
 CORE = f"/api/v1/namespaces/{chart.NAMESPACE}"
 CLAIM = f"{CORE}/persistentvolumeclaims/meshd-control"
 CONTROL = f"/apis/apps/v1/namespaces/{chart.NAMESPACE}/deployments/meshd-control"
@@ -71,8 +73,9 @@ def test_an_upgrade_is_refused_until_the_state_has_left_the_volume(cluster, tmp_
 
 def test_the_claim_of_a_moved_state_survives_an_upgrade_and_a_rollback(cluster, tmp_path):
     upgrade(cluster, released_chart(COMMIT_WITH_VOLUME, tmp_path))
-    upgrade(cluster, released_chart(LAST_COMMIT, tmp_path))
+    upgrade(cluster, released_chart(COMMIT_THAT_MOVES_STATE, tmp_path))
     cluster.create(f"{CORE}/secrets", "meshd-state")
+    upgrade(cluster, released_chart(LAST_COMMIT, tmp_path))
     before = cluster.ask("GET", CONTROL)["spec"]
 
     upgrade(cluster, chart.CHART)
@@ -92,7 +95,7 @@ def test_an_upgrade_is_refused_while_a_proxy_would_lose_its_key(cluster, tmp_pat
         spec = {"selector": {"matchLabels": labels}, "template": template}
         cluster.create("/apis/apps/v1/namespaces/default/deployments", name, spec=spec)
 
-    upgrade(cluster, released_chart(LAST_COMMIT, tmp_path))
+    upgrade(cluster, released_chart(LAST_COMMIT, tmp_path), "", "--set=control.secretRbac=false")
     cluster.define_kinds("networking.istio.io", "meshd.dev")
     deploy("edge", **{"inject.istio.io/templates": "gateway"})
     for name in ("client", "admin", "web"):

@@ -38,12 +38,12 @@ def test_the_list_of_formats_is_current() -> None:
     assert text == formats.page(), "run `make docs-reference`"
 
 
-def test_the_list_of_formats_has_the_effect_of_each_feature(monkeypatch) -> None:
-    features = (
+def test_the_list_of_formats_has_the_effect_of_each_gate(monkeypatch) -> None:
+    gates = (
         Gate("pages", 14, "HeaderRule.page", protects=False),
         Gate("limits", 14, "Limits", protects=True),
         Gate("scopes", 14, "Scoped", protects=True),
     )
-    monkeypatch.setattr(formats, "FEATURES", features)
+    monkeypatch.setattr(formats, "GATES", gates)
     rows = ["| limits | accepts no changes |", "| pages | works without it |", "| scopes | refuses the requests |"]
     assert formats.page().splitlines()[-3:] == rows

@@ -48,7 +48,7 @@ def test_a_broken_link_stops_the_build(tmp_path: Path) -> None:
 
 @pytest.mark.long
 def test_search_finds_a_page_from_files_and_from_a_server(tmp_path: Path) -> None:
-    build(ROOT / "docs", tmp_path)
+    build(ROOT / "docs", tmp_path, moved={"install/moved.md": "install/upgrade.md#before-the-upgrade"})
     handler = partial(SimpleHTTPRequestHandler, directory=tmp_path)
     with ThreadedServer(handler) as server, chromium() as browser:
         for site in (tmp_path.as_uri(), server.url):
@@ -69,8 +69,8 @@ def read(browser, site):
     page.locator(".tabbed-labels label", has_text="Kubernetes").last.click()
     page.locator(".tabbed-block:visible", has_text="kubectl apply").wait_for()
     page.get_by_title("Copy to clipboard").first.wait_for(state="attached")
-    page.goto(f"{site}/install/from-0.7.html", wait_until="commit")
-    page.wait_for_url("**/install/upgrade.html#releases-before-080")
+    page.goto(f"{site}/install/moved.html", wait_until="commit")
+    page.wait_for_url("**/install/upgrade.html#before-the-upgrade")
     page.goto(f"{site}/install/upgrade.html")
     page.get_by_role("article").get_by_role("link", name="changelog").first.click()
     page.wait_for_url("**/changelog.html")

@@ -109,9 +109,7 @@ class Handover:
             with trio.move_on_after(REQUEST_TIMEOUT):
                 admin = str(self._resources.named.get("admin", ""))
                 pid, node = os.getpid(), self._node()
-                greeting = Greeting(
-                    self._identity, PROTOCOL, __version__, pid, self._has_successor, admin, node, unregisters=True
-                )
+                greeting = Greeting(self._identity, PROTOCOL, __version__, pid, self._has_successor, admin, node)
                 await channel.send(attrs.evolve(greeting, replaced=self.taken.is_set()).write())
                 request = await channel.receive()
             if request is not None and request.data == TAKE and not self._has_successor:

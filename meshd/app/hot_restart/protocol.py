@@ -71,8 +71,6 @@ class Greeting:
     """The address of its admin interface, "" without one. `meshd tap` uses it to find the proxies."""
     node: str = ""
     """Its name in `meshd proxy-status`, without the namespace."""
-    unregisters: bool = False
-    """A successor of 0.8.0 sends ``RENAMED`` only if this is set."""
     replaced: bool = False
     """Whether its successor serves, and it only finishes its requests."""
 

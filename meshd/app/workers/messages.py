@@ -53,7 +53,7 @@ class Start:
     held: bool = False
     """Accept nothing before ``Open``, because another process still serves in this proxy's place."""
     reports_loading: bool = False
-    """A supervisor of 0.8.0 sends this, and a worker of 0.8.0 sets ``Done.loading`` only with it."""
+    """COMPAT(0.9.0): its supervisor sends this field, and may start a worker of this release. It has no effect."""
 
 
 @attrs.frozen

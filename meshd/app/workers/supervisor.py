@@ -168,7 +168,6 @@ class WorkerSupervisor:
             copies=deps.copies,
             counted=self._compared_names,
             held=self._network.opening is not None and not self._network.opening.is_set(),
-            reports_loading=bool(deps.adapters),
         )
 
     def handle(self, position: WorkerPosition, report: Report, payload: bytes) -> None:

@@ -1,26 +1,22 @@
-"""Refuses control planes and proxies that are too old for the commands, which would misread their responses.
-
-Everything here is a gate for 0.8.0, the oldest supported release.
-"""
+"""Refuses control planes and proxies that are too old for the commands, which would misread their responses."""
 
 from __future__ import annotations
 
 from http import HTTPStatus
 from typing import Any, Final
 
-import attrs
-
 from meshd.cli.clients.runner import open_client, run_async
 from meshd.errors import UNREACHABLE, StartError
 from meshd.net.clients.http import ServiceClient
 from meshd.net.clients.service import Service, ServiceError
 from meshd.net.http.client import ClientResponse
-from meshd.protocol.snapshot.formats import FORMAT_HEADER, TOO_OLD, UPGRADE_HINT
+from meshd.net.http.headers import Headers
+from meshd.protocol.snapshot.formats import FIRST_FORMAT, FORMAT_HEADER, TOO_OLD, UPGRADE_HINT
 from meshd.text import json_object
 
-API_PROBE: Final = "notifications/test"
-CONSOLE_PROBE: Final = "console/sites.js"
-"""A control plane of 0.8.0 does not tell its release, but was the first with these paths. A GET of them has no effect."""
+PROBE_PATH: Final = "format"
+"""No control plane has this path. The error shows that the server is a control plane, and its headers name the format."""
+MAX_FORMAT_DIGITS: Final = 5
 
 SUPPORTED_URLS: Final[set[str]] = set()
 """The control planes that this command has checked."""
@@ -39,24 +35,29 @@ def is_unknown_path(error: ServiceError) -> bool:
     return error.status == HTTPStatus.NOT_FOUND and {"code", "message"} <= set(json_object(error.body) or ())
 
 
-async def is_control_plane_too_old(client: ServiceClient, path: str = API_PROBE) -> bool:
-    """Ask a control plane for a path of the oldest supported release.
+def _names_supported_format(headers: Headers) -> bool:
+    number = headers.get(FORMAT_HEADER) or b""
+    return number.isdigit() and len(number) <= MAX_FORMAT_DIGITS and int(number) >= FIRST_FORMAT
+
+
+async def is_control_plane_too_old(client: ServiceClient) -> bool:
+    """Ask a control plane for its format. Another server is not too old.
 
     Raises:
         ServiceError: it does not respond.
     """
     try:
-        await client.request("GET", path)
+        await client.request("GET", PROBE_PATH)
     except ServiceError as error:
         if not error.status:
             raise
-        return is_unknown_path(error)
+        return is_unknown_path(error) and not _names_supported_format(error.headers)
     return False
 
 
 def note_release(service: Service, response: ClientResponse) -> None:
     """Remember that a control plane is supported, if its response shows that."""
-    if response.headers.get(FORMAT_HEADER) is not None:
+    if _names_supported_format(response.headers):
         SUPPORTED_URLS.add(service.url)
 
 
@@ -69,13 +70,10 @@ def require_supported_control_plane(service: Service) -> None:
     """
     if service.url in SUPPORTED_URLS:
         return
-    url, path = service.url, API_PROBE
-    if service.url.endswith("/debug/"):
-        service, path = attrs.evolve(service, url=service.url.removesuffix("debug/")), CONSOLE_PROBE
 
     async def probe() -> bool:
         async with open_client(service) as client:
-            return await is_control_plane_too_old(client, path)
+            return await is_control_plane_too_old(client)
 
     try:
         too_old = run_async(probe)
@@ -84,7 +82,7 @@ def require_supported_control_plane(service: Service) -> None:
         raise
     if too_old:
         raise ReleaseTooOldError(service.name)
-    SUPPORTED_URLS.add(url)
+    SUPPORTED_URLS.add(service.url)
 
 
 async def fetch_proxy_release(client: ServiceClient) -> str:

@@ -79,18 +79,11 @@ def check_traffic(request: ChangeRequest, traffic: str, control: str) -> Traffic
     if response.failing and not request.force:
         print_message("nothing is applied, because calls would fail; use --force to apply it")
         raise typer.Exit(WOULD_FAIL)
-    reasons = unknown_of(response)
+    reasons = response.unknown
     if reasons and not request.force:
         raise UnknownResult(reasons, "nothing is applied (--force applies it)")
     print_notes([str(each) for each in reasons])
     return response
-
-
-def unknown_of(response: TrafficResponse) -> tuple[Unknown, ...]:
-    """Why more calls may fail. A control plane of release 0.8 only counts the calls that it has left out."""
-    if response.left_out and not response.unknown:
-        return (Unknown("not all calls were evaluated", "use a shorter time"),)
-    return response.unknown
 
 
 def print_notes(notes: Sequence[str], silent: Sequence[str] = (), effect: str = "their calls are missing here") -> None:
@@ -122,7 +115,7 @@ def show_effect_on_traffic(
 
         response = evaluate_traffic(TrafficRequest(int(record), read_texts(paths), namespace), control)
         print_notes(response.notes, response.silent)
-        print_comparison(response.text, json.loads(response.data), output, response.failing, unknown_of(response))
+        print_comparison(response.text, json.loads(response.data), output, response.failing, response.unknown)
         return
     if not current:
         raise typer.BadParameter("give the files of the current configuration", param_hint="--current")

@@ -16,7 +16,6 @@ from meshd.cli.options.traffic import (
     print_notes,
     recorded_seconds,
     traffic_source,
-    unknown_of,
 )
 from meshd.cli.output import OutputOption, print_message
 from meshd.text import format_count, printable
@@ -158,7 +157,7 @@ def print_proposal(kind: str, flags: ProposalFlags, control: str) -> PrintedProp
         response = evaluate_traffic(TrafficRequest(int(source), service=name, proposal=kind), control)
         _print_result(response.text, response.notes, response.outside)
         print_notes((), response.silent, "the proposal is incomplete, and has no policy that refuses their calls")
-        return PrintedProposal(response.text, unknown_of(response))
+        return PrintedProposal(response.text, response.unknown)
     if not file:
         raise typer.BadParameter("give the files with the services and workloads", param_hint="--file")
     if traffic and isinstance(source, float):
@@ -226,7 +225,7 @@ def status(output: OutputOption = "table", control: shared.ControlOrConsoleOptio
 
     response = evaluate_dry_run(control)
     print_notes(response.notes, response.silent)
-    unknown = unknown_of(response)
+    unknown = response.unknown
     text = response.text if unknown else f"{response.text}\nTo enforce the policies: meshd propose enforce"
     print_comparison(text, json.loads(response.data), output, response.failing, unknown)
 

@@ -74,4 +74,4 @@ def diversion_problem(sidecar: Node, namespace: Document | None) -> str:
         )
     if sidecar.scope.envoy:
         return f"{sidecar.full_name} runs Envoy: start it without --envoy"
-    return f"{sidecar.full_name} has an older release: upgrade it" if sidecar.scope.reads <= FIRST_FORMAT else ""
+    return f"{sidecar.full_name} has an older release: upgrade it" if sidecar.scope.reads < FIRST_FORMAT else ""

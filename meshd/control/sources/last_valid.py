@@ -103,7 +103,7 @@ class _Index:
             if not self.uses[digest]:
                 del self.uses[digest]
         if versions:
-            # The stored form has a fourth position, which 0.8.0 requires and ignores.
+            # COMPAT(0.9.0): after a rollback, it requires a fourth position, and ignores the value.
             rows = [[attrs.astuple(key), file, digest, 0] for (key, _), digest in versions.items()]
             self.versions[file], self._rows[file] = versions, json.dumps(rows)[1:-1].encode()
         else:
@@ -298,7 +298,8 @@ def parse_index(data: bytes | None) -> Versions:
     """The versions in ``index.json``, which need not exist. Raises ConfigError if it is damaged."""
     try:
         rows = [] if data is None else json.loads(data)
-        return {(Key(*map(str, key)), str(file)): _check_digest(digest) for key, file, digest, _ in rows}
+        # Migration of data: a row may have a fourth position, which has no meaning.
+        return {(Key(*map(str, key)), str(file)): _check_digest(digest) for key, file, digest, *_ in rows}
     except (ValueError, TypeError, RecursionError) as error:
         raise ConfigError(f"the record of the resources in force is damaged: {error}") from error
 

@@ -41,9 +41,9 @@ from meshd.units import MIB
 T = TypeVar("T")
 
 SIDECARS_FILE = "sidecars.json"
-"""The file of the sidecar history. It is a separate file, because 0.8.0 rejects unknown fields."""
+"""The file of the sidecar history."""
 CLUSTERS_FILE = "service-clusters.json"
-"""The file with the cluster of each known Kubernetes Service. It is separate for the same reason."""
+"""The file with the cluster of each known Kubernetes Service."""
 MAX_FILE_SIZE = 64 * MIB
 MAX_SERVICES = 50_000
 """Equal to the highest number of proxies. Callers would use plain text for a forgotten service, so all services stay

@@ -25,6 +25,7 @@ from meshd.net.backoff import Backoff
 from meshd.net.clients.dialer import AddressBlocked, ConnectTimeout, NotConnected, NotResolved
 from meshd.net.clients.tunnel import TunnelFailed
 from meshd.net.http.client import ClientResponse, Origin
+from meshd.net.http.headers import Headers
 from meshd.net.http.retry_after import retry_after
 from meshd.text import mask_unprintable
 from meshd.units import MIB, SECONDS
@@ -137,6 +138,7 @@ class ServiceError(MeshdError):
         hint: The fix.
         status: The HTTP status; 0 if there was none.
         body: The response, if there was one.
+        headers: Those of that response.
         temporary: Whether another attempt may succeed.
         unsent: Whether the service has certainly not received the request.
         retry_after: The seconds before the next request that the service asks for; 0 if it does not ask.
@@ -150,6 +152,7 @@ class ServiceError(MeshdError):
         hint: str = "",
         status: int = 0,
         body: bytes = b"",
+        headers: Headers | None = None,
         temporary: bool = False,
         unsent: bool = False,
         retry_after: float = 0.0,
@@ -157,6 +160,7 @@ class ServiceError(MeshdError):
         super().__init__(f"{service} {problem}{'; ' if hint else ''}{hint}")
         self.status = status
         self.body = body
+        self.headers = Headers() if headers is None else headers
         self.temporary = temporary
         self.unsent = unsent
         self.retry_after = retry_after
@@ -219,6 +223,7 @@ def check_response(service: Service, response: ClientResponse, now: float) -> Cl
         hint=f"retry in {after:.0f} s" if after else hint,
         status=status,
         body=response.body,
+        headers=response.headers,
         temporary=status in service.temporary,
         retry_after=after,
     )

@@ -3,7 +3,7 @@
 A proxy names the format that it reads, and gets only what this format has. So each addition to the snapshot needs one
 line in ``GATES``, such as::
 
-    Gate("quotas", 14, "Quota", protects=True),
+    Gate("quotas", 15, "Quota", protects=True),
 
 * The first text is the name for people: "this proxy does not know consistent hashing". With an empty name, nothing is
   reported; this is for data that every proxy gets without a setting.
@@ -34,15 +34,15 @@ from typing import Final
 
 import attrs
 
-FIRST_RELEASE: Final = "0.8.0"
+FIRST_RELEASE: Final = "0.9.0"
 """The first release whose programs work with this one."""
-FIRST_FORMAT: Final = 13
+FIRST_FORMAT: Final = 14
 """The format of ``FIRST_RELEASE``."""
 FORMAT: Final = 14
 """The format that this release reads. The first addition in a release increases it."""
 
 FORMAT_HEADER: Final = b"x-meshd-format"
-"""The header with ``FORMAT`` in a control plane's responses to commands. Those of 0.8.0 lack it."""
+"""The header with ``FORMAT`` in a control plane's responses to commands."""
 TOO_OLD: Final = f"older than meshd {FIRST_RELEASE}"
 UPGRADE_HINT: Final = f"upgrade it to {FIRST_RELEASE} or later"
 
@@ -60,28 +60,7 @@ class Gate:
         self.__attrs_init__(name, since, covers, protects)
 
 
-GATES: Final[tuple[Gate, ...]] = (
-    Gate("the default that refuses plaintext from other machines", 14, "FilterChain.local_only", protects=False),
-    Gate("other spellings of denied paths", 14, "Operation.all_spellings", "Operation.confines_paths", protects=False),
-    Gate("passwords on other routes of a service", 14, "RoutePasswords", protects=False),
-    Gate("the removal of a password from other paths", 14, "CredentialRemoval", protects=False),
-    Gate("redirects to HTTPS before a login page", 14, "HttpsRedirect", protects=False),
-    Gate("the caller's identity at a port for HTTP or TCP", 14, "FilterChain.sets_caller", protects=False),
-    Gate("closed sites at localhost", 14, "LocalSites", protects=False),
-    # `meshd intercept` itself reports the sidecars of its service that lack this.
-    Gate("", 14, "ProcessSettings.intercepts", protects=False),
-    # A control plane that ignored it would send callers to the private address of the sidecar.
-    Gate("tunnels", 14, "Registration.tunnel", protects=True),
-    Gate(
-        "tunnels",
-        14,
-        "Snapshot.tunnels",
-        "Registration.tunnel_port",
-        "Registration.tunnel_host",
-        "Registration.open_tunnels",
-        protects=False,
-    ),
-)
+GATES: Final[tuple[Gate, ...]] = ()
 
 
 def gates_by_part(gates: Iterable[Gate]) -> Mapping[str, Gate]:

@@ -123,7 +123,6 @@ async def test_it_knows_the_clients_and_gateways_that_run() -> None:
         await ask(asked, {"calls": calls})
     inside, outside = await ask(asked, {"calls": [CALL, calls[1]]})
     assert inside["explanation"]["status"] == 202
-    # The commands of the last release read only ``served``.
     assert (outside["served"], outside["explanation"]["verdict"]) == (False, "unknown")
 
 

@@ -11,7 +11,7 @@ from typer.testing import Result
 from meshd.errors import StartError
 from meshd.protocol.messages.evaluation import TrafficResponse
 from meshd.telemetry.calls.file import write_calls
-from meshd.unknown import UnknownResult
+from meshd.unknown import Unknown, UnknownResult
 from tests.support.builders.exchanges import recorded_calls
 from tests.support.builders.traffic import GET, SERVICES, policy
 from tests.support.system.commands import invoke
@@ -42,7 +42,8 @@ def test_calls_that_would_fail() -> None:
 
 
 def test_calls_that_the_time_limit_left_out_may_fail(monkeypatch: pytest.MonkeyPatch) -> None:
-    response = TrafficResponse("The time limit was reached", "{}", left_out=1)
+    unknown = (Unknown("the time limit was reached", "use a shorter time"),)
+    response = TrafficResponse("The time limit was reached", "{}", left_out=1, unknown=unknown)
     monkeypatch.setattr("meshd.cli.clients.traffic.evaluate_traffic", lambda *_: response)
     monkeypatch.setattr("meshd.cli.propose.rollout.evaluate_dry_run", lambda _: response)
     for found in (run("-f", "new.yaml", "--traffic", "1h"), invoke("propose", "status")):

@@ -152,7 +152,7 @@ async def test_a_proxy_of_a_later_format_gets_everything(control: RunningControl
     assert {cluster.subset for cluster in (await configured(proxy, answer, "reviews-1")).clusters} == {"v1"}
 
 
-TOO_OLD = "is older than meshd 0.8.0, and is no longer supported: upgrade it to 0.8.0 or later"
+TOO_OLD = "is older than meshd 0.9.0, and is no longer supported: upgrade it to 0.9.0 or later"
 
 
 @pytest.mark.parametrize("content", [str(FIRST_FORMAT - 1), "1", "99999999999999999999", "x", "-1", ""])
@@ -215,7 +215,7 @@ async def test_a_node_agent_of_an_unsupported_format_gets_no_entries(control: Ru
 
 @pytest.mark.parametrize(
     ("agent", "status"),
-    [("meshd/0.7.0", 400), ("meshd/0.3.0rc1", 400), ("meshd/0.8.0", 200), ("meshd/0.10.0", 200), ("curl/0.1.0", 200)],
+    [("meshd/0.8.0", 400), ("meshd/0.3.0rc1", 400), ("meshd/0.9.0", 200), ("meshd/0.10.0", 200), ("curl/0.1.0", 200)],
 )
 async def test_a_command_of_an_unsupported_release_is_refused(control: RunningControl, agent: str, status: int) -> None:
     answer = await Client(control).ask("GET", "/v1/nodes", authorization=f"Bearer {LOCAL_SECRET}", user_agent=agent)

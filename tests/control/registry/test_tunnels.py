@@ -23,8 +23,6 @@ from meshd.control.sources.sidecars.workloads import Workload
 from meshd.protocol.messages.docker import TUNNEL_MACHINE
 from meshd.protocol.messages.proxy import ContainerPort, Registration
 from meshd.protocol.snapshot.cluster import RemoteNetwork
-from meshd.protocol.snapshot.encoder import encode
-from meshd.protocol.snapshot.formats import FIRST_FORMAT
 from meshd.protocol.snapshot.instances import instance_id
 from meshd.protocol.snapshot.tunnels import TunnelGateway, TunnelPermit, Tunnels
 from tests.support.builders.compiled import endpoints
@@ -73,7 +71,6 @@ async def test_two_homes_may_have_the_same_address(nodes):
     assert not first.is_addressable
     backends = mesh_of(nodes, "").backends[HOST, "default"][0][1]
     assert [is_among(each, {first.name}) for each in backends] == [True, False]
-    assert "tunnels" not in encode(caller, reader=FIRST_FORMAT).left_out
 
 
 async def test_callers_use_only_the_gateways_that_have_the_tunnel(nodes):

@@ -11,7 +11,7 @@ import pytest
 
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.codec import Codecs
-from meshd.protocol.snapshot.formats import FIRST_FORMAT, FORMAT, GATES, Gate, gates_by_part
+from meshd.protocol.snapshot.formats import FIRST_FORMAT, GATES, Gate, gates_by_part
 from tests.protocol.snapshot.schema import operators, schema
 
 RECORDS = {int(path.stem): path for path in (Path(__file__).parent / "formats").glob("*.txt")}
@@ -26,7 +26,7 @@ GUARDS = {
 }
 """Whatever these gain decides who gets through, or which rule counts."""
 
-STRICTER_DEFAULTS = {"Operation.confines_paths", "Operation.all_spellings"}
+STRICTER_DEFAULTS: set[str] = set()
 """A proxy of the last release gets these without a setting, so it goes on with its own default and takes changes."""
 
 
@@ -57,8 +57,7 @@ def test_logs_and_headers_have_the_operators_of_the_last_release() -> None:
 
 
 @pytest.mark.slow
-def test_gates_are_of_a_format_and_name_what_there_is() -> None:
-    assert {gate.since for gate in GATES} <= set(range(FIRST_FORMAT + 1, FORMAT + 1))
+def test_gates_name_what_there_is() -> None:
     names = {part.partition(".")[0] for part in schema()}
     unknown = [part for part in gates_by_part(GATES) if part not in schema() and part not in names]
     assert unknown == [], "no field, class, member or branch of the snapshot has this name"

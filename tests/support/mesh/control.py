@@ -55,8 +55,9 @@ from meshd.net.http.headers import Headers, ResponseHead
 from meshd.net.memory import MemoryNetwork, StaticResolver, memory_pair
 from meshd.net.timers import Timers
 from meshd.protocol.messages.node import Entry, Selectors
-from meshd.protocol.messages.proxy import Registration
+from meshd.protocol.messages.proxy import FORMAT_HEADER, Registration
 from meshd.protocol.snapshot.encoder import EncodeMemo, Joined, SnapshotHalf, join
+from meshd.protocol.snapshot.formats import FORMAT
 from meshd.protocol.snapshot.root import SecretRef, Snapshot
 from tests.support.builders.control_parts import OpenGate, fixed_findings, make_api_context, make_nodes
 from tests.support.builders.pki import RATINGS, REVIEWS
@@ -399,6 +400,9 @@ def workload_identity(name: str, *nodes: str, user: str = "", account: str = "")
 def fixed_response(status: int, body: bytes = b"", *, length: int | None = -1, **headers: str) -> Respond:
     async def respond(stream: ServerStream) -> None:
         block = Headers.of([(name.replace("_", "-").encode(), value.encode()) for name, value in headers.items()])
+        if stream.request.path == b"/v1/config":
+            # Without it, a proxy refuses the response before it looks at the content.
+            block.add(FORMAT_HEADER, b"%d" % FORMAT)
         declared = len(body) if length == -1 else length
         if status == 304:
             declared = None

@@ -19,7 +19,7 @@ from tools.artefacts.archives import Member, files_below, tar
 
 ROOT = Path(__file__).parents[3]
 PACKAGES = "opt/meshd/lib/site-packages"
-LAST_COMMIT, LAST_VERSION = "2952e8162", "0.8.0"
+LAST_COMMIT, LAST_VERSION = "45fcb2493", "0.9.0"
 BUILD = """
 import re, sys
 from unittest.mock import Mock

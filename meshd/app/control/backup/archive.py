@@ -75,7 +75,7 @@ class Backup:
 
 @attrs.frozen
 class _Manifest:
-    """No field has a default, because the codec leaves out defaults, and 0.8.0 needs every field."""
+    """No field has a default, because the codec leaves out defaults, and the readers of all releases need every field."""
 
     format: int
     time: float
