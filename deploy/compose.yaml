@@ -29,7 +29,7 @@ services:
   # The control plane. Run commands with `docker compose exec mesh meshd check`.
   mesh:
     # `docker load` provides this image. No registry can have a name below .invalid, so nobody else can provide it.
-    image: ${MESHD_IMAGE:-meshd.invalid/meshd:0.9.0}
+    image: ${MESHD_IMAGE:-meshd.invalid/meshd:0.10.0}
     pull_policy: missing
     # A machine that joins another mesh needs no control plane.
     entrypoint: [sh, -c, 'if [ -n "${MESHD_CONTROL:-}" ] && [ "$$1" = control ]; then exec sleep infinity; fi; exec meshd "$$@"', meshd]
@@ -75,7 +75,7 @@ services:
 
   # The node agent. Only it and its cleaner have privileges and the socket of the engine. They serve no port of the machine.
   mesh-agent:
-    image: ${MESHD_IMAGE:-meshd.invalid/meshd:0.9.0}
+    image: ${MESHD_IMAGE:-meshd.invalid/meshd:0.10.0}
     pull_policy: missing
     command: [agent, --docker, --control-state, /control/control]
     # The agent renews the time in this file while no labelled container is open. A slow start is no failure.
@@ -126,7 +126,7 @@ services:
   # A service with `depends_on: [mesh-ready]` starts the mesh, also in `docker compose run`, and is closed from its start.
   # This service has no container. With `deploy.replicas` instead of `scale`, Compose would not wait.
   mesh-ready:
-    image: ${MESHD_IMAGE:-meshd.invalid/meshd:0.9.0}
+    image: ${MESHD_IMAGE:-meshd.invalid/meshd:0.10.0}
     pull_policy: missing
     scale: 0
     depends_on:

@@ -362,7 +362,7 @@ spec:
       terminationGracePeriodSeconds: 5
       containers:
       - name: node
-        image: meshd:0.9.0
+        image: meshd:0.10.0
         args: [capture, node]
         env:
         - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
@@ -446,7 +446,7 @@ spec:
           type: RuntimeDefault
       containers:
       - name: control
-        image: meshd:0.9.0
+        image: meshd:0.10.0
         args:
         - control
         - --store=kubernetes://
@@ -457,7 +457,7 @@ spec:
         - --private-console
         - --webhooks=:15017
         - --webhook-service=meshd-system/meshd-control
-        - --proxy-image=meshd:0.9.0
+        - --proxy-image=meshd:0.10.0
         - --capture=node
         - "--proxy-resources={\"limits\":{\"cpu\":\"2\",\"memory\":\"1Gi\"},\"requests\":{\"cpu\":\"100m\",\"memory\":\"96Mi\"}}"
         - --secret-rbac
@@ -567,7 +567,7 @@ spec:
           value: "0"
       containers:
       - name: istio-proxy
-        image: meshd:0.9.0
+        image: meshd:0.10.0
         imagePullPolicy: IfNotPresent
         args:
         - gateway

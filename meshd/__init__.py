@@ -2,6 +2,6 @@
 
 from meshd.internals.compiled import install_finder
 
-__version__ = "0.9.0"
+__version__ = "0.10.0"
 
 install_finder()

@@ -255,9 +255,8 @@ def write_sums(target: Path, time: int) -> str:
 
 def release_notes(changelog: str, version: str, origin: str, *, is_complete: bool) -> str:
     """The text of the release page; "" if the commit is no release. Then only some files or those for tests are built."""
-    text = notes.text(changelog, version, origin)
     if not notes.has_unreleased(changelog):
-        return text
+        return notes.text(changelog, version, origin)
     if is_complete:
         raise SystemExit(
             f"CHANGELOG.md has changes under Unreleased, which the notes of {version} would omit: "

@@ -1,5 +1,5 @@
 # The image of control plane, gateway and sidecars.
-image: meshd:0.9.0
+image: meshd:0.10.0
 # Secrets of this namespace with credentials for a private registry, as in [{name: registry}]. Pods with sidecars need one
 # in their own namespace.
 imagePullSecrets: []

@@ -2,7 +2,7 @@
 # Copy this file as compose.mesh.yaml, and replace HASH and TOKEN. These sidecars need no privileges. The usual way is a label: see docs/install/compose.md.
 services:
   shop-network:   # holds the network that shop and its sidecar share
-    image: meshd.invalid/meshd:0.9.0
+    image: meshd.invalid/meshd:0.10.0
     pull_policy: missing
     entrypoint: [sleep, infinity]
     init: true
@@ -18,7 +18,7 @@ services:
     network_mode: service:shop-network
 
   shop-sidecar:
-    image: meshd.invalid/meshd:0.9.0
+    image: meshd.invalid/meshd:0.10.0
     pull_policy: missing
     restart: unless-stopped
     stop_grace_period: 30s

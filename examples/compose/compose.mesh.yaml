@@ -1,7 +1,7 @@
 # Adds a new mesh to a compose.yaml with the services shop (port 8080) and ratings (port 9000).
 # These sidecars need no privileges. The usual way is a label: see docs/install/compose.md.
 x-meshd: &meshd
-  image: meshd.invalid/meshd:0.9.0
+  image: meshd.invalid/meshd:0.10.0
   pull_policy: missing
   restart: unless-stopped
   stop_grace_period: 30s
@@ -10,7 +10,7 @@ x-meshd: &meshd
   environment: {MESHD_RUNTIME_DIR: /tmp/meshd}
   healthcheck: {test: [CMD, python3, /opt/meshd/ready.py], interval: 10s, start_period: 20s}
 x-network: &network
-  image: meshd.invalid/meshd:0.9.0
+  image: meshd.invalid/meshd:0.10.0
   pull_policy: missing
   entrypoint: [sleep, infinity]
   init: true

@@ -224,12 +224,14 @@ def test_unreleased_changes_stop_a_release_but_no_build_for_own_use(tmp_path: Pa
     changed = CHANGELOG.replace("### Added\n", "### Added\n\n- A change.\n")
     with pytest.raises(SystemExit, match="changes under Unreleased"):
         release.release_notes(changed, "0.1.0", "", is_complete=True)
-    assert release.release_notes(changed, "0.1.0", "", is_complete=False) == ""
+    for version in ("0.1.0", "9.0.0"):
+        assert release.release_notes(changed, version, "", is_complete=False) == ""
     assert "gh release" not in release.summary(RELEASE, tmp_path, "", has_notes=False)
 
 
 def test_the_changelog_has_a_section_for_this_version() -> None:
-    assert notes.text((ROOT / "CHANGELOG.md").read_text("utf-8"), __version__)
+    changelog = (ROOT / "CHANGELOG.md").read_text("utf-8")
+    assert notes.has_unreleased(changelog) or notes.text(changelog, __version__)
 
 
 def test_a_new_release_replaces_only_an_earlier_one(tmp_path: Path) -> None:
