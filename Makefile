@@ -8,7 +8,7 @@ JOBS ?= auto
 SLOW_JOBS ?= $(shell echo $$(($$(getconf _NPROCESSORS_ONLN) * 3)))
 # The durations of the slices are for two workers on each CPU.
 SLICE_JOBS ?= $(shell echo $$(($$(getconf _NPROCESSORS_ONLN) * 2)))
-# Each commit has the slice after that of its parent.
+# Each commit has the cases after those of its parent.
 SLICE ?= $(shell git rev-list --count HEAD)
 # Further dependency groups of pyproject.toml for the tests.
 GROUPS ?=
@@ -72,7 +72,7 @@ test-slow: $(VENV)/.interop ## the tests that take longer or need other programs
 test-essential: $(VENV)/.interop ## the slow tests that CI runs every time: see docs/develop/ci.md
 	$(BIN)/pytest -n $(SLICE_JOBS) --dist loadgroup --essential $(ON_MACHINES:%=--ignore=%) $(ARGS)
 
-test-slice: $(VENV)/.interop ## the slice of the other slow and long tests that the commit or SLICE=NUMBER chooses
+test-slice: $(VENV)/.interop ## a case of each other slow module, which the commit or SLICE=NUMBER chooses
 	MESHD_RELEASE=$(wildcard $(RELEASE)) $(BIN)/pytest -n $(SLICE_JOBS) --dist loadgroup --no-loadscope-reorder --slice $(SLICE) $(ARGS)
 
 test-long: $(VENV)/.interop ## many more cases, for hours; MESHD_SEEDS=FIRST-LAST adds seeds to each random test

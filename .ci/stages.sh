@@ -7,7 +7,7 @@ PHASES=(
     "release static | fast demo"
     # Tests with real deadlines. They often wait, so they share the machine.
     "node | docker | essential"
-    # A slice can have an engine or node of its own.
+    # A slice has an engine or node of its own.
     slice
 )
 LAST_STAGE=skips

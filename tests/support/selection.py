@@ -4,20 +4,23 @@
 """
 
 import tomllib
-from collections import Counter, defaultdict
+from collections import defaultdict
+from itertools import chain
 
 import attrs
 import pytest
 
 from tests.support.groups import group_of
-from tests.support.slices import DEFAULT_SECONDS, ON_MACHINES, format_durations, parse_durations, plan_slices
+from tests.support.slices import DEFAULT_SECONDS, choose_cases, format_durations, parse_durations, rotate
 
 LISTS, DURATIONS = "tests/selection.toml", "tests/durations.txt"
+ON_MACHINES = ("tests/applications/", "tests/docker/", "tests/kubernetes/")
+"""The tests that need a Docker engine or a Kubernetes node."""
 
 
 def pytest_addoption(parser):
     parser.addoption("--essential", action="store_true", help="only the slow tests that CI runs every time")
-    parser.addoption("--slice", type=int, help="only this slice; a number after the last one begins again at the first")
+    parser.addoption("--slice", type=int, help="only the slice of the commit with this number")
     parser.addoption("--oversized", action="store_true", help="only the tests that are too long for a slice")
     parser.addoption("--record-durations", action="store_true", help=f"write the durations of this run to {DURATIONS}")
 
@@ -27,12 +30,20 @@ def pytest_configure(config):
         config.pluginmanager.register(Essential(config))
     elif config.option.oversized:
         config.pluginmanager.register(Oversized(config))
-    elif config.option.slice is not None or config.option.record_durations:
+    elif config.option.slice is not None:
+        if config.option.record_durations:
+            raise pytest.UsageError("a slice has only some cases of each module: name the modules to record instead")
         config.pluginmanager.register(Slice(config))
+    elif config.option.record_durations:
+        config.pluginmanager.register(Recording(config))
 
 
 def module_of(test):
     return test.partition("::")[0]
+
+
+def is_long(item):
+    return item.get_closest_marker("long") is not None
 
 
 def is_listed(test, entries):
@@ -45,6 +56,7 @@ class Lists:
     essential: list[str]
     oversized: list[str]
     elsewhere: list[str]
+    expensive: list[str]
     divisible: list[str]
 
     @classmethod
@@ -55,15 +67,15 @@ class Lists:
 
     def is_whole(self, module):
         """Whether the tests of a module continue with each other's containers."""
-        return module.startswith(ON_MACHINES) and module not in self.divisible
+        return module.startswith(ON_MACHINES) and not is_listed(module, self.divisible)
 
     def is_essential(self, item):
-        if item.get_closest_marker("long"):
+        if is_long(item):
             return item.nodeid in self.essential
         return is_listed(item.nodeid, self.essential)
 
     def is_oversized(self, item):
-        return bool(item.get_closest_marker("long")) and is_listed(item.nodeid, self.oversized)
+        return is_long(item) and is_listed(item.nodeid, self.oversized)
 
     def is_in_slices(self, item):
         if self.is_oversized(item):
@@ -109,68 +121,78 @@ class Oversized(Selection):
         return [item for item in items if self.lists.is_oversized(item) or self.lists.is_whole(module_of(item.nodeid))]
 
 
-class Slice(Selection):
-    """One slice, or without a number the tests of all slices."""
-
+class AllSlices(Selection):
     def __init__(self, config):
         super().__init__(config)
         self.durations = parse_durations((self.root / DURATIONS).read_text("utf-8"))
-        self.measured = Counter()
-        slices = plan_slices(self.find_modules(), self.durations, self.lists.is_whole)
-        self.count, self.number = len(slices), config.option.slice
-        if self.number is not None:
-            self.number = (self.number - 1) % self.count + 1
-            slices = [slices[self.number - 1]]
-        self.parts = defaultdict(list)
-        for part in sorted(part for parts in slices for part in parts):
-            self.parts[part.module].append(part)
-
-    def find_modules(self):
-        modules = []
-        for folder in self.config.getini("testpaths"):
-            modules += [path.relative_to(self.root).as_posix() for path in (self.root / folder).rglob("test_*.py")]
-        return [module for module in modules if not is_listed(module, self.lists.elsewhere)]
 
     def needs(self, module):
-        return module in self.parts
+        return not is_listed(module, self.lists.elsewhere)
 
     def select(self, items):
-        cases = defaultdict(list)
-        for item in filter(self.lists.is_in_slices, items):
-            cases[module_of(item.nodeid)].append(item)
+        return list(filter(self.lists.is_in_slices, items))
 
-        def seconds_per_group(module):
-            groups = {group_of(self.config, item.nodeid) for item in cases[module]}
-            return self.durations.get(module, DEFAULT_SECONDS) / len(groups)
 
-        selected = []
-        # A long test that started last would delay the end.
-        for module in sorted(cases, key=seconds_per_group, reverse=True):
-            for part in self.parts.get(module, ()):
-                selected += cases[module][part.index :: part.count]
-        return selected
+class Slice(AllSlices):
+    """A case of each module that needs no engine or node, and the next of the tests that need one."""
+
+    def select(self, items):
+        number = self.config.option.slice
+        cases_by_module = defaultdict(list)
+        for item in super().select(items):
+            cases_by_module[module_of(item.nodeid)].append(item)
+        with_essential = {module_of(item.nodeid) for item in items if self.lists.is_essential(item)}
+
+        seconds, machine_parts, chosen = {}, [], set()
+        for module, cases in cases_by_module.items():
+            seconds |= dict.fromkeys(cases, self.durations.get(module, DEFAULT_SECONDS) / len(cases))
+            if self.lists.is_whole(module):
+                machine_parts.append(cases)
+            elif module.startswith(ON_MACHINES):
+                machine_parts += [[case] for case in cases]
+            else:
+                short = [case for case in cases if not is_long(case)]
+                long = [case for case in cases if is_long(case)]
+                needs_case = module not in with_essential and module not in self.lists.expensive
+                chosen.update(choose_cases(module, number, short=short, long=long, needs_case=needs_case))
+        # If there are more parts than slices, this order pairs the longest with the shortest.
+        machine_parts.sort(key=lambda cases: sum(map(seconds.get, cases)))
+        chosen.update(*rotate(machine_parts, number))
+        return self.longest_first([item for item in items if item in chosen], seconds)
+
+    def longest_first(self, items, seconds):
+        """A long test that started last would delay the end. Tests that share a fixture keep their order."""
+        groups = defaultdict(list)
+        for item in items:
+            module = module_of(item.nodeid)
+            group = module if self.lists.is_whole(module) else group_of(self.config, item.nodeid)
+            groups[group].append(item)
+
+        def length(cases):
+            # The seconds are the average of a module, which is too low for its long cases.
+            is_extended = any(is_long(case) or case.nodeid.startswith(ON_MACHINES) for case in cases)
+            return is_extended, sum(map(seconds.get, cases))
+
+        return list(chain.from_iterable(sorted(groups.values(), key=length, reverse=True)))
 
     def pytest_report_header(self):
-        if self.number is None:
-            return None
-        lines = [f"slice {self.number} of {self.count}; to repeat it: sudo SLICE={self.number} .ci/run slice"]
-        unrecorded = 0
-        for module, parts in self.parts.items():
-            if module in self.durations:
-                lines += map(str, parts)
-            else:
-                unrecorded += 1
-        return [*lines, f"and the slow tests of {unrecorded} modules that have no recorded duration"]
+        number = self.config.option.slice
+        return f"slice {number}; to repeat it: sudo SLICE={number} .ci/run slice"
+
+
+class Recording(AllSlices):
+    """Writes the durations of the modules that have run, unless a test has failed."""
+
+    def __init__(self, config):
+        super().__init__(config)
+        self.measured = defaultdict(float)
 
     def pytest_runtest_logreport(self, report):
         self.measured[module_of(report.nodeid)] += report.duration
 
     def pytest_sessionfinish(self, exitstatus):
         is_worker = hasattr(self.config, "workerinput")
-        if not self.config.option.record_durations or is_worker or exitstatus:
+        if is_worker or exitstatus:
             return
         durations = {module: seconds for module, seconds in self.durations.items() if (self.root / module).exists()}
-        for module, seconds in self.measured.items():
-            parts = self.parts[module]
-            durations[module] = seconds * parts[0].count / len(parts)
-        (self.root / DURATIONS).write_text(format_durations(durations), "utf-8")
+        (self.root / DURATIONS).write_text(format_durations(durations | self.measured), "utf-8")

@@ -1,48 +1,40 @@
-"""Divides the slow and long tests into slices of equal duration. Pure."""
+"""Chooses the slow and long tests of a CI run from its number. Pure."""
 
-import math
+import zlib
 
-import attrs
-
-SLICE_SECONDS = 1000
-"""The sum of the durations in one slice. Four workers on two cores need about five minutes for it."""
-MAX_PART_SECONDS = 300
-"""The cases of a module may share a fixture, and so a worker."""
+PERIOD = 40
+"""Each case is in one of this many consecutive slices."""
 DEFAULT_SECONDS = 1
-"""For a module without a record. Most of them have no slow tests, and cost only their import."""
-ON_MACHINES = ("tests/docker/", "tests/kubernetes/")
+"""For a module without a record."""
 
 
-@attrs.frozen(order=True)
-class Part:
-    """Every ``count``-th case of a module, beginning at ``index``."""
-
-    module: str
-    index: int
-    count: int
-    seconds: float
-
-    def __str__(self):
-        share = f", part {self.index + 1} of {self.count}" if self.count > 1 else ""
-        return f"{self.seconds:5.0f} s  {self.module}{share}"
+def rotate(values, number):
+    """The next of the values, or as many as it takes to finish within ``PERIOD`` numbers."""
+    if not values:
+        return []
+    period = min(len(values), PERIOD)
+    return values[number % period :: period]
 
 
-def plan_slices(modules, durations, is_whole):
-    """The parts of each slice. There are as many slices as ``SLICE_SECONDS`` requires."""
-    parts = []
-    for module in sorted(modules):
-        seconds = durations.get(module, DEFAULT_SECONDS)
-        count = 1 if is_whole(module) else math.ceil(seconds / MAX_PART_SECONDS)
-        parts += [Part(module, index, count, seconds / count) for index in range(count)]
-    count = math.ceil(sum(part.seconds for part in parts) / SLICE_SECONDS)
-    slices, totals = [[] for _ in range(count)], [0] * count
-    # Engines and nodes come first, so that no slice starts many of them.
-    parts.sort(key=lambda part: (not part.module.startswith(ON_MACHINES), -part.seconds))
-    for part in parts:
-        shortest = totals.index(min(totals))
-        slices[shortest].append(part)
-        totals[shortest] += part.seconds
-    return slices
+def spread(values, number):
+    """Each value once in ``PERIOD`` numbers, at even intervals. So a number may get none."""
+    if not values:
+        return []
+    interval = max(PERIOD // len(values), 1)
+    return [value for index, value in enumerate(values) if index * interval % PERIOD == number % PERIOD]
+
+
+def choose_cases(module, number, *, short, long, needs_case):
+    """The cases of a module for one slice. With ``needs_case``, there is at least one."""
+    # Otherwise the first long case of every module would be in the same slice. Unlike a position in a list of the
+    # modules, a checksum does not change when another module is added.
+    number += zlib.crc32(module.encode())
+    if not needs_case:
+        return spread(short + long, number)
+    if not short:
+        return rotate(long, number)
+    # A short case notices a stale module as well as a long one, at a fraction of the cost.
+    return rotate(short, number) + spread(long, number)
 
 
 def parse_durations(text):
