@@ -11,11 +11,16 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from meshd.masking import (
+    CHANGED,
+    HIDDEN,
     MAX_URL_DEPTH,
+    has_hidden_secrets,
     is_secret_name,
     mask_data,
+    mask_error,
     mask_file,
     mask_header,
+    mask_output,
     mask_quotes,
     mask_set_header,
     mask_target,
@@ -243,3 +248,38 @@ def test_the_fast_path_for_targets_masks_the_same(queries: list[str]) -> None:
 def test_no_value_of_a_secret_or_of_a_list_of_keys_is_a_variable_or_a_setting(data):
     assert secrets_in({"kind": "Secret", "stringData": data}) == set(data.values())
     assert secrets_in({"by": "request.headers[x-key]", "entries": [*data.values()]}) == set(data.values())
+
+
+def test_a_second_question_mark_does_not_hide_the_parameters_before_it():
+    assert mask_target(b"/?page=1") == b"/?page=1"
+    assert mask_target(b"/?token=hush&next=/b?page=1") == b"/?token=***&next=/b?page=1"
+
+
+def test_a_message_loses_a_password_with_a_colon():
+    assert mask_quotes("wrong password hush:hush:hush", ["ann:hush:hush:hush"]) == "wrong password ***"
+
+
+def test_a_secret_that_contains_another_one_is_masked_whole():
+    short, long = "hushhush", "hushhushandmore"
+    assert mask_quotes(f"got {long}", [short, long]) == "got ***"
+    assert mask_output(f"got {long}", {"OLD_TOKEN": short, "TOKEN": long}) == "got ***"
+
+
+def test_an_error_loses_the_password_of_a_url_in_the_arguments():
+    assert mask_error("invalid port hushhush", ["--store", "redis://ann:hushhush@db"]) == "invalid port ***"
+
+
+@pytest.mark.parametrize("form", ["ann:hu/sh+1", "hu/sh+1", "hu%2Fsh%2B1", "YW5uOmh1L3NoKzE="])
+def test_the_output_of_a_program_loses_only_the_secrets_of_its_variables(form):
+    environment = {"CREDENTIAL": "ann:hu/sh+1", "TOKEN": "", "REGION": "west"}
+    assert mask_output(f"ann in west sent {form}", environment) == "ann in west sent ***"
+
+
+def test_the_users_of_a_password_keep_only_their_names():
+    masked = mask_data({"kind": "Password", "spec": {"users": ["ann:hush:hush", "hush", 1234]}})
+    assert masked["spec"]["users"] == ["ann:***", "***", "***"]
+
+
+@pytest.mark.parametrize("mask", [HIDDEN, CHANGED])
+def test_each_mask_in_a_resource_is_found(mask):
+    assert has_hidden_secrets({"spec": {"values": [mask]}})
