@@ -17,7 +17,7 @@ from meshd import __version__
 from meshd.app.process import journal
 from meshd.cli.classes import Command, Group, variable_name, variables_of
 from meshd.cli.options import empty
-from meshd.cli.variables import removed_variable_problem, warnings_for
+from meshd.cli.variables import warnings_for
 from meshd.errors import WRONG_USAGE
 from meshd.features import FEATURES
 from meshd.text import similar_names
@@ -198,16 +198,10 @@ class CheckedCommand(Command):
     """A command that rejects empty values, and warns about unknown variables before it runs."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
-        """A required flag may be missing because its variable has a removed name."""
+        """Reject empty values before they are converted."""
         if not ctx.resilient_parsing:
             self._reject_empty_values(ctx, args)
-        try:
-            return super().parse_args(ctx, args)
-        except typer.BadParameter as error:
-            unset = {} if error.param is None else {str(error.param.name): None}
-            if problem := removed_variable_problem(os.environ, ctx.auto_envvar_prefix, unset):
-                ctx.fail(problem)
-            raise
+        return super().parse_args(ctx, args)
 
     def _reject_empty_values(self, ctx: Any, args: list[str]) -> None:
         """After the conversion, an empty value looks like the default."""
@@ -225,8 +219,6 @@ class CheckedCommand(Command):
 
     def invoke(self, ctx: Any) -> Any:
         """Run the command."""
-        if problem := removed_variable_problem(os.environ, ctx.auto_envvar_prefix, ctx.params):
-            ctx.fail(problem)
         command_variables = set(variables_of(self, ctx.auto_envvar_prefix))
         for warning in warnings_for(os.environ.keys(), command_variables, variables_of_named_commands):
             if "log_format" in ctx.params:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Final
 
 from meshd.internals import switch
@@ -25,23 +25,6 @@ OTHER_NAMES: Final = frozenset(
     }
 )
 """The variables that belong to no flag."""
-REMOVED_NAMES: Final = {
-    **{
-        f"MESHD_{command}_FILENAME": "file"
-        for command in (
-            *("APPLY", "DELETE", "DIFF", "ANALYZE", "TEST", "DESCRIBE", "CONVERT", "INJECT"),
-            *("PROPOSE_POLICIES", "PROPOSE_SIDECARS", "PROPOSE_TIMEOUTS", "PROPOSE_OUTLIER_DETECTION"),
-        )
-    },
-    **{f"MESHD_{command}_CONSOLE": "control" for command in ("PROXY_STATUS", "TOP", "GRAPH")},
-    "MESHD_EXPLAIN_CONFIG": "file",
-    "MESHD_EVAL_ATTRIBUTES": "file",
-    "MESHD_UP_FILE": "procfile",
-}
-"""COMPAT(0.9.0): its manual says that these removed variables stop their commands. The values are their new flags.
-
-A warning is not enough for them, because the command would succeed with other files or another mesh.
-"""
 _SERVICE_LINK: Final = r"(.+?)_(?:SERVICE_HOST|SERVICE_PORT(?:_.+)?|PORT(?:_\d+_(?:TCP|UDP|SCTP)(?:_.+)?)?)"
 """The variables that Kubernetes sets for each Service. Source: ``pkg/kubelet/envvars``."""
 
@@ -69,20 +52,6 @@ def warnings_for(
                 f"did you mean {nearest}?" if nearest else "`meshd COMMAND --help` lists the flags and their variables"
             )
             yield f"the variable {printable(name)} is unknown and has no effect; {hint}"
-
-
-def removed_variable_problem(environ: Mapping[str, str], prefix: str, flags: Mapping[str, object]) -> str:
-    """Return the error for a removed variable of the running command whose replacement is not set; or "".
-
-    Args:
-        environ: The variables of the process.
-        prefix: The beginning of the command's variables, such as ``MESHD_APPLY``.
-        flags: The values of the command's flags.
-    """
-    for name, flag in REMOVED_NAMES.items():
-        if name.rpartition("_")[0] == prefix and environ.get(name) and flag in flags and not flags[flag]:
-            return f"the variable {name} is no longer supported: use {prefix}_{flag.upper()} or --{flag}"
-    return ""
 
 
 def _is_known(name: str, names: Collection[str]) -> bool:

@@ -8,7 +8,7 @@ import pytest
 from typer.testing import CliRunner
 
 from meshd.cli.commands import build_application, variables_of_named_commands
-from meshd.cli.variables import REMOVED_NAMES, warnings_for
+from meshd.cli.variables import warnings_for
 from tests.support.system.paths import ROOT
 
 LOG_OPERATORS = {"MESHD_FILTER", "MESHD_REASON"}
@@ -57,7 +57,7 @@ def test_the_variables_that_meshd_sets_are_known():
     texts = (path.read_text("utf-8") for path in ROOT.glob("meshd/**/*.py"))
     names = {name for text in texts for name in re.findall(r'"(MESHD_[A-Z_]*[A-Z])["=]', text)}
     assert len(names) > 20
-    assert warnings(*names - LOG_OPERATORS - REMOVED_NAMES.keys()) == []
+    assert warnings(*names - LOG_OPERATORS) == []
 
 
 @pytest.mark.slow
@@ -65,24 +65,3 @@ def test_a_command_warns_and_runs():
     result = CliRunner().invoke(build_application(["version"]), ["version"], env={"MESHD_VERSION_OUTPT": "json"})
     assert result.exit_code == 0
     assert "warning: the variable MESHD_VERSION_OUTPT is unknown" in result.stderr
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(("name", "flag"), REMOVED_NAMES.items())
-def test_a_removed_variable_stops_its_command(name, flag, tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-    prefix = name.rpartition("_")[0]
-    words = prefix.removeprefix("MESHD_").lower().replace("propose_", "propose ").replace("_", "-").split()
-    arguments = {"eval": ["1"], "describe": ["web"]}.get(words[0], [])
-    result = CliRunner().invoke(build_application(words[:1]), [*words, *arguments], env={name: "x"})
-    assert result.exit_code == 2
-    assert f"{name} is no longer supported: use {prefix}_{flag.upper()} or --{flag}" in result.stderr
-
-
-@pytest.mark.slow
-def test_a_removed_variable_beside_its_replacement_is_only_unknown(tmp_path):
-    (tmp_path / "request.yaml").write_text("request.path: /a")
-    variables = {"MESHD_EVAL_ATTRIBUTES": "x", "MESHD_EVAL_FILE": str(tmp_path / "request.yaml")}
-    result = CliRunner().invoke(build_application(["eval"]), ["eval", "request.path"], env=variables)
-    assert (result.exit_code, result.stdout.strip()) == (0, '"/a"')
-    assert "MESHD_EVAL_ATTRIBUTES is unknown" in result.stderr

@@ -21,7 +21,6 @@ from meshd.analysis.protections.traces import Hop, Trace
 from meshd.config.model.hosts import covers
 from meshd.errors import MeshdError
 from meshd.protocol.snapshot.chains import ConnectionProperties, select_chain
-from meshd.protocol.snapshot.formats import FORMAT
 from meshd.protocol.snapshot.matches import MatchKind, RouteMatch, StringMatch
 from meshd.protocol.snapshot.matching import compile_string
 from meshd.protocol.snapshot.names import VIRTUAL_INBOUND
@@ -31,8 +30,6 @@ from meshd.request.exchange import Exchange
 
 MAX_PATHS: Final = 100
 """The number of paths that are tried for one protection at one host."""
-LOCAL_ONLY_FORMAT: Final = 14
-"""Proxies that read an earlier format get their filter chains without ``local_only``."""
 
 
 def protected_endpoints(halves: Sequence[Snapshot]) -> dict[tuple[str, int], dict[str, str]]:
@@ -154,17 +151,17 @@ def _forwarded_path(path: str, route: Route, entrance: Entrance) -> str:
     return trace.paths[-1]
 
 
-def admits_anybody(halves: Sequence[Snapshot], port: int, path: str, *, reads: int = FORMAT) -> bool:
+def admits_anybody(halves: Sequence[Snapshot], port: int, path: str) -> bool:
     """Whether a sidecar may pass another machine's anonymous request for a path to this port of its application.
 
-    With STRICT mutual TLS it does not, because no filter chain accepts plaintext. ``reads``: its snapshot format.
+    With STRICT mutual TLS it does not, because no filter chain accepts plaintext.
     """
     plaintext = ConnectionProperties(port, application_protocols=("http/1.1",))
     inbound = [listener for half in halves for listener in half.listeners if listener.name == VIRTUAL_INBOUND]
     for listener in inbound:
         chain = select_chain(listener, plaintext)
         if chain is not None and chain.tls is None:
-            if chain.local_only is not None and reads >= LOCAL_ONLY_FORMAT:
+            if chain.local_only is not None:
                 return False
             return _passes_policies(entrance_of(chain, port), path)
     return False

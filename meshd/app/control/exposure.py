@@ -38,9 +38,7 @@ def check_exposure(
             # A captured workload has the ports of its application, and no other sidecar has its address.
             if registration.app_port and port != registration.inbound_port:
                 continue
-            if is_reachable and admits_anybody(
-                _halves(publisher, node), registration.app_port or port, path, reads=node.scope.reads
-            ):
+            if is_reachable and admits_anybody(_halves(publisher, node), registration.app_port or port, path):
                 sidecars.add(f"{node.full_name}: port {port} bypasses {name}")
             if node.has_open_application:
                 applications.add(f"{node.full_name}: port {registration.app_port} bypasses {name}")

@@ -117,9 +117,9 @@ def test_whether_a_sidecar_admits_anybody(text, expected):
     assert admits_anybody(halves(text + permissive, scope_of(SHOP, "cluster.local")), 81, "/admin/") == expected
 
 
-def test_by_default_only_a_sidecar_of_the_last_release_admits_other_machines():
+def test_by_default_a_sidecar_admits_no_other_machine():
     compiled = halves("", scope_of(SHOP, "cluster.local"))
-    assert [admits_anybody(compiled, 81, "/admin/", reads=reads) for reads in (13, 14)] == [True, False]
+    assert not admits_anybody(compiled, 81, "/admin/")
 
 
 @pytest.mark.slow
