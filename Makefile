@@ -20,7 +20,7 @@ RELEASE ?= dist/$(shell sed -n 's/^__version__ = "\(.*\)"/\1/p' meshd/__init__.p
 # The wheel for `make test-compiled`.
 WHEEL ?= dist/*linux_*.whl
 # The tests of these folders send almost no requests, so `make test-compiled` omits them.
-WITHOUT_REQUESTS := tests/config tests/analysis/analyzers tests/cli tests/project
+WITHOUT_REQUESTS := tests/config tests/analysis/analyzers tests/cli tests/project $(wildcard tests/features/*/cli)
 # The tests that install a release on a real engine or node.
 ON_MACHINES := tests/docker tests/applications tests/kubernetes
 

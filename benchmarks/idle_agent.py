@@ -14,8 +14,8 @@ import time
 from collections import Counter
 from pathlib import Path
 
-from meshd.capture.docker.sidecar import START_PERIOD
-from meshd.capture.docker.watcher import PASS_INTERVAL
+from meshd.features.docker.capture.sidecar import START_PERIOD
+from meshd.features.docker.capture.watcher import PASS_INTERVAL
 from tests.support.servers.docker import Engine, reason_against, started
 
 PROJECT = """

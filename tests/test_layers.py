@@ -16,6 +16,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.features import core_part
 from tools.changes import imported_names
 
 PACKAGE = Path(__file__).parents[1] / "meshd"
@@ -87,33 +88,21 @@ PARTS = {
 }
 # These packages connect the parts, so only ORDER limits them.
 UNLIMITED = frozenset({"app", "testing", "cli"})
-# The modules of a feature follow the rules for these parts of the core.
-FEATURE_PARTS = {
-    "up": "app",
-    "up.cli": "cli",
-    "nginx": "config.compiler",
-    "nginx.model": "config.model",
-    "nginx.filters": "policy",
-    "nginx.analyzers": "analysis.analyzers",
-    "mixer": "config.model",
-    "mixer.kinds": "config.kinds",
-    "mixer.validation": "config.validation",
-    "mixer.compiler": "config.compiler",
-    "mixer.migration": "config.migration",
-    "mixer.language": "policy.language",
-    "mixer.filters": "policy",
-    "mixer.analyzers": "analysis.analyzers",
-    "mixer.cli": "cli",
-    "rollouts": "app",
-    "rollouts.kinds": "config.extensions",
-    "rollouts.releases": "control",
-    "rollouts.api": "control",
-    "rollouts.kubernetes": "control",
-    "rollouts.kubernetes.intents": "app",
-    "rollouts.analyzers": "analysis.analyzers",
-    "rollouts.cli": "cli",
-    "rollouts.deploy": "cli",
+
+# The only imports between the packages of `features/`. The importer checks that the other feature is listed.
+NEEDED_FEATURES = {"meshd.features.rollouts.deploy": "docker"}
+# These optional features are still inside the packages of the core.
+OPTIONAL = {
+    "Envoy": "envoy",
+    "EnvoyFilter": """analysis.analyzers.istio.envoy_filters analysis.protections.patches config.compiler.patches
+        config.model.patches config.model.unsupported.envoy_filters config.model.unsupported.envoy_values policy.lua
+        proxy.http.envoy_filters""",
+    "Kubernetes": """capture.node control.instances.kubernetes control.kubernetes control.peers.kubernetes
+        control.replicas.kubernetes control.sources.kubernetes control.store.kubernetes""",
+    "tunnels": """config.compiler.intercepts config.compiler.tunnels config.model.discovery.tunnels config.model.intercepts
+        control.intercepts control.sources.sidecars.tunnels proxy.http.intercepts proxy.tunnels telemetry.tunnels""",
 }
+OPTIONAL_IMPORTS = Path(__file__).with_name("optional_imports.txt")
 
 # A pure module gets the results of these modules as arguments.
 SIDE_EFFECTS = frozenset({"trio", "socket", "ssl", "time", "random", "logging"})
@@ -210,9 +199,8 @@ def name_of(path: Path) -> str:
 
 def part_of(module: str) -> str:
     """The part of a module; "" for the ``__init__.py`` of a package that only holds parts."""
-    in_feature = [name for name in FEATURE_PARTS if f"{module}.".startswith(f"meshd.features.{name}.")]
-    if in_feature:
-        return FEATURE_PARTS[max(in_feature, key=len)]
+    if part := core_part(module):
+        module = f"meshd.{part}"
     fitting = [part for part in (*PARTS, *UNLIMITED) if f"{module}.".startswith(f"meshd.{part}.")]
     return max(fitting, key=len, default="")
 
@@ -295,6 +283,43 @@ def may_import(part: str, other: str) -> bool:
     if ORDER.index(other.partition(".")[0]) > ORDER.index(part.partition(".")[0]):
         return False
     return part in UNLIMITED or other in f"{PARTS[part]} {EVERYWHERE}".split()
+
+
+def feature_of(module: str) -> str:
+    """The package in ``features/`` that has a module; "" for the core."""
+    found = re.match(r"meshd\.features\.(\w+)", module)
+    return found[1] if found and (PACKAGE / "features" / found[1]).is_dir() else ""
+
+
+def test_nothing_outside_a_feature_imports_it(trees: dict[Path, ast.Module]) -> None:
+    forbidden = []
+    for path, tree in trees.items():
+        name = name_of(path)
+        needed = [feature for package, feature in NEEDED_FEATURES.items() if name.startswith(f"{package}.")]
+        for line, target in imports(tree):
+            if feature_of(target) not in ("", feature_of(name), *needed):
+                forbidden.append(f"{name}:{line}: {target}")
+    assert forbidden == [], "name the part in meshd/features/__init__.py, or move what both need to the core"
+
+
+@functools.cache
+def optional_feature_of(module: str) -> str:
+    for feature, packages in OPTIONAL.items():
+        if any(f"{module}.".startswith(f"meshd.{package}.") for package in packages.split()):
+            return feature
+    return ""
+
+
+def test_the_core_gets_no_new_import_of_an_optional_feature(trees: dict[Path, ast.Module]) -> None:
+    found = set()
+    for path, tree in trees.items():
+        name = name_of(path)
+        if part_of(name) not in UNLIMITED and not feature_of(name) and not optional_feature_of(name):
+            features = filter(None, (optional_feature_of(target) for _, target in imports(tree)))
+            found |= {f"{feature} {name}" for feature in features}
+    known = {line for line in OPTIONAL_IMPORTS.read_text().splitlines() if not line.startswith("#")}
+    assert sorted(found - known) == [], "connect these in app/, because the list may only shrink"
+    assert sorted(known - found) == [], f"remove these lines from {OPTIONAL_IMPORTS.name}"
 
 
 def test_pure_modules_import_nothing_with_side_effects(trees: dict[Path, ast.Module]) -> None:
@@ -387,7 +412,7 @@ def imported_modules(nodes, names) -> set[str]:
 
 
 def min_saved_modules(importer: str, saved: frozenset[str]) -> int:
-    if importer.startswith(OUTSIDE_THE_START):
+    if importer.startswith(OUTSIDE_THE_START) or f"meshd.{core_part(importer)}".startswith(OUTSIDE_THE_START):
         return MIN_SAVED_MODULES
     # The admin server loads each page for its first request, and is not on the path of other requests.
     if importer.startswith("meshd.proxy.") and importer != "meshd.proxy.admin.server":

@@ -22,7 +22,7 @@ PROJECT_CHECKS = {
     r".*\.py": ("tests/test_layers.py",),
     r"meshd/.*\.py": ("tests/project/test_complexity.py", "tests/project/test_owners.py"),
     r"meshd/.*|.*\.md": ("tests/project/test_pages.py", "tests/project/test_metrics_page.py"),
-    r"meshd/config/.*|deploy/chart/definitions/.*": ("tests/project/test_crds.py",),
+    r"meshd/config/.*|meshd/features/\w+/kinds\.py|deploy/chart/definitions/.*": ("tests/project/test_crds.py",),
     r"tests/(.*/)?test_.*\.py|tests/selection\.toml|tests/durations\.txt": ("tests/project/test_selection.py",),
     r"\.ci/.*": ("tests/project/test_stages.py",),
 }

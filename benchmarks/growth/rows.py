@@ -248,6 +248,8 @@ def _routes() -> Iterator[str]:
         source = file.read_text()
         yield from re.findall(r"/debug/[a-z-]+", source)
         yield from (f"/debug/{name}" for name in re.findall(r'(?:case|\|) "([a-z-]+)"', source))
+    for file in SOURCE.glob("features/*/control.py"):
+        yield from (f"/debug/{name}" for name in re.findall(r'"([a-z-]+)": ConsolePage', file.read_text()))
     yield from (f"/debug/{name}" for name in vars(ChangeApi)["by_name"].fget(Mock()))
 
 

@@ -41,7 +41,7 @@ _CORE_GROUPS: Final[Mapping[str, Mapping[str, Entry]]] = {
         "run": Entry("run:run_application", "Run an application together with its sidecar"),
         "intercept": Entry("intercept:intercept", "Run a local process in the place of a service"),
         "gateway": Entry("gateway:gateway", "Run an ingress or egress gateway"),
-        "agent": Entry("agent:agent", "Run the node agent (SPIFFE Workload API, Docker)"),
+        "agent": Entry("agent:agent", "Run the node agent (SPIFFE Workload API)"),
         "reload": Entry("reload:reload", "Reload a process's files, and show their errors"),
         "backup": Entry("backup:backup", "Save the CA and the configuration in one file"),
         "restore": Entry("backup:restore", "Restore a backup"),
@@ -89,7 +89,6 @@ _CORE_GROUPS: Final[Mapping[str, Mapping[str, Entry]]] = {
         "ca": Entry("ca.command:app", "Show and rotate the CA"),
     },
     "Other commands": {
-        "compose": Entry("compose:compose", "Add sidecars to a Docker Compose project"),
         "inject": Entry("inject.command:inject", "Inject sidecars into Kubernetes manifests"),
         "create-remote-secret": Entry(
             "remote_secret:create_remote_secret", "Give other Kubernetes clusters access to this one"

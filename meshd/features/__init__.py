@@ -17,14 +17,14 @@ from meshd.errors import ConfigError
 
 
 class Command(NamedTuple):
-    """A command of a feature. With the name of a command of the core, it takes that one's place."""
+    """A command of a feature."""
 
     name: str
     target: str
     about: str
     """As in ``cli/commands.py``."""
     before: str
-    """The command of the core that follows it in ``meshd --help``."""
+    """The command of the core that follows it in ``meshd --help``. If both have the same name, it replaces that one."""
 
 
 class Feature(NamedTuple):
@@ -102,6 +102,18 @@ FEATURES: Final[Mapping[str, Feature]] = {
             "without_control_plane": "analyzers.services:without_control_plane",
             "record": "releases.record:Record",
             "relay": "deploy.relay:main",
+        },
+    ),
+    "docker": Feature(
+        commands=(
+            Command("agent", "cli.agent:agent", "Run the node agent (SPIFFE Workload API, Docker)", "agent"),
+            Command("compose", "cli.compose:compose", "Add sidecars to a Docker Compose project", "inject"),
+        ),
+        parts={
+            "control": "control:open_docker",
+            "containers": "control:open_containers",
+            "proxy": "programs.proxy",
+            "cleaner": "programs.cleaner",
         },
     ),
 }

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from meshd.app.compose.override import make_override
-from meshd.app.compose.project import read_project
+from meshd.features.docker.compose.override import make_override
+from meshd.features.docker.compose.project import read_project
 from meshd.protocol.messages.docker import REPORT_INTERVAL
 from tests.applications.project import IMAGE
 from tests.applications.topologies import STACKS

@@ -53,4 +53,4 @@ def test_modules_of_meshd_are_not_named_in_strings() -> None:
     """No type checker follows such a name. The exceptions load all their names in their own tests."""
     package, loads_by_name = ROOT / "meshd", re.compile(r"""import_module\(f?["'](?:meshd|\{__name__)""")
     found = {str(each.relative_to(package)) for each in package.rglob("*.py") if loads_by_name.search(each.read_text())}
-    assert found == {"cli/commands.py", "internals/status.py"}, "import it inside a function"
+    assert found == {"features/__init__.py", "internals/status.py"}, "import it inside a function"

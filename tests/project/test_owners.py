@@ -8,7 +8,16 @@ from pathlib import Path
 import pytest
 
 PACKAGE = Path(__file__).parents[2] / "meshd"
-COMMANDS = ("cli/", "testing/", "features/up/demo/", "features/up/runner/", "features/up/", "app/control/backup/")
+COMMANDS = (
+    "cli/",
+    "testing/",
+    "features/up/",
+    "features/mixer/cli/",
+    "features/rollouts/cli/",
+    "features/rollouts/deploy/",
+    "features/docker/cli/",
+    "app/control/backup/",
+)
 """A bug in a command or a test ends it."""
 STARTS = re.compile(r"(\.start_soon|nursery\.start|spawn_system_task|run_sync_soon|start_thread_soon|\bThread)\(")
 TIMERS = re.compile(r"timers\.(at|after)\(")

@@ -27,7 +27,7 @@ def test_what_pages_name_exists(page: Path) -> None:
     assert links == [], "broken links"
     missing = []
     for name in MODULE.findall(text):
-        places = (ROOT / name, ROOT / "meshd" / name, ROOT / "meshd" / "app" / "demo" / name, page.parent / name)
+        places = (ROOT / name, ROOT / "meshd" / name, ROOT / "meshd/features/up/demo" / name, page.parent / name)
         examples = (ROOT / "examples" / "quickstart" / name,)
         if not any(place.exists() for place in (*places, *examples)):
             missing.append(name)

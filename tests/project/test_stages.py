@@ -99,7 +99,8 @@ def stages_in_lanes(script):
 
 
 def stages_in_table(page):
-    return set(re.findall(r"^\| `(\w+)` \|", (ROOT / "docs/develop" / page).read_text(), re.MULTILINE))
+    table = (ROOT / "docs/develop" / page).read_text().partition("\n| stage |")[2].partition("\n\n")[0]
+    return set(re.findall(r"^\| `(\w+)` \|", table, re.MULTILINE))
 
 
 def test_each_stage_has_a_lane_a_job_and_a_row_in_the_manual():

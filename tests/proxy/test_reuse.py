@@ -10,13 +10,13 @@ import attrs
 import pytest
 import trio
 
-from meshd.app.docker.network import ContainerNetwork
-from meshd.capture.docker.messages import ContainerState, Peer
 from meshd.certs.tls.contexts import TlsContexts
 from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.errors import ConnectionLost
+from meshd.features.docker.capture.messages import ContainerState, Peer
+from meshd.features.docker.programs.network import ContainerNetwork
 from meshd.net.address import Address, is_loopback
 from meshd.net.memory import MemoryNetwork
 from meshd.net.reuse.connection import MAX_DISCARDED_SIZE

@@ -18,6 +18,7 @@ from meshd.control.kubernetes.status import plural
 from meshd.control.sources.kubernetes.kinds import WATCHED_KINDS
 from tests.support.builders.documents import LOADER, documents
 from tests.support.builders.resources import kubernetes_gateway, manifest, mesh_config
+from tests.support.features import sources_of
 from tests.support.mesh.proxies import start_proxy
 from tests.support.system.paths import ROOT
 
@@ -141,5 +142,5 @@ def test_validation_is_the_same_in_all_versions(kind, examples):
 
 
 def test_only_the_choice_of_a_validator_reads_the_api_version():
-    paths = [*(ROOT / "meshd/config/validation").rglob("*.py"), *(ROOT / "meshd/config/extensions").rglob("*.py")]
+    paths = sources_of("config/validation", "config/extensions")
     assert [each.name for each in paths if "api_version" in each.read_text()] == ["registry.py"]

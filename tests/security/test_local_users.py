@@ -11,9 +11,9 @@ import trio
 import trio.testing
 
 from meshd.app.control.local import SOCKET, serve_owner
-from meshd.app.docker import program
 from meshd.app.process.reload import serve_reloads, socket_name
 from meshd.app.process.runtime import open_dependencies
+from meshd.features.docker.programs import proxy as program
 from tests.support.system.programs import eventually, needs_linux
 
 

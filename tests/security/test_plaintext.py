@@ -14,12 +14,12 @@ from meshd.analysis.explain.config import MeshConfiguration
 from meshd.analysis.explain.first_hop import DecidingProxy
 from meshd.analysis.explain.hops import decide_hop
 from meshd.analysis.explain.request import Call
-from meshd.app.docker.program import policies_of
 from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.model.mesh import Mesh
 from meshd.control.registry.status import scope_of
 from meshd.control.sources.sidecars import workloads
 from meshd.errors import ConnectionLost
+from meshd.features.docker.programs.proxy import policies_of
 from meshd.net.address import Address
 from meshd.protocol.messages.docker import ALL_PERMISSIVE, BEHIND_PASSWORD
 from meshd.protocol.messages.proxy import Registration

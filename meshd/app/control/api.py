@@ -97,7 +97,6 @@ def create_context(
         secrets=registry.secrets,
         check_secrets=None if access is None else partial(access.require, publisher),
         agents=registry.agents,
-        docker=registry.docker,
         graph=registry.graph,
         rotation=registry.rotation,
         peers=registry.peers,

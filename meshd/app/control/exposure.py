@@ -1,6 +1,6 @@
 """Warns in ``meshd check`` if clients can reach a protected service around its gateway.
 
-The node agent reports the published ports of containers (``capture/docker/problems.py``).
+The node agent reports the published ports of containers (``features/docker/capture/problems.py``).
 """
 
 from __future__ import annotations

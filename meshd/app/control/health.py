@@ -81,7 +81,6 @@ def open_health(
         gone=registry.services.gone_hosts,
         secrets=registry.secrets,
         agents=registry.agents,
-        docker=registry.docker,
         graph=registry.graph,
         peers=registry.peers,
         supervisor=pipeline.supervisor,

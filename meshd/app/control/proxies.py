@@ -16,21 +16,21 @@ from meshd.app.control.state import OpenState
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.model.secrets import KeyAccess, acme_grants, find_secret, may_have_key
-from meshd.control.api.proxy.docker import DockerApi
 from meshd.control.api.proxy.nodes import NodeAgentApi
 from meshd.control.ca.authority import Authority
 from meshd.control.ca.signing.rotation import RootRotation, rotation_steps
 from meshd.control.ca.site_permits import SITES_DIRECTORY, SitePermits
 from meshd.control.graph.builder import CallReports
+from meshd.control.instances.containers import Containers
 from meshd.control.instances.inventory import Inventory
 from meshd.control.peers.table import Peers
 from meshd.control.publisher import Publisher
 from meshd.control.registry.proxies import NodeFile, Nodes
 from meshd.control.registry.silent import SilentNodes
-from meshd.control.sources.sidecars.claim_files import ClaimFiles
 from meshd.control.sources.sidecars.sites import PublishedSites
 from meshd.control.sources.tombstone_file import ServiceMemory
 from meshd.errors import IdentityError
+from meshd.features import FEATURES, load_part
 from meshd.protocol.messages.proxy import SecretResponse
 
 logger = logging.getLogger(__name__)
@@ -44,7 +44,6 @@ class ProxyRegistry:
     services: ServiceMemory
     secrets: SecretFinder
     agents: NodeAgentApi
-    docker: DockerApi
     graph: CallReports
     inventory: Inventory
     rotation: RootRotation
@@ -54,7 +53,7 @@ class ProxyRegistry:
 
 def open_registry(startup: Startup, state: OpenState, ca: Ca, ports: Ports) -> ProxyRegistry:
     """Create the registry with the registrations and services of the last run."""
-    settings, clock, publisher = startup.settings, startup.deps.wall_clock, state.publisher
+    clock, publisher = startup.deps.wall_clock, state.publisher
     services = ServiceMemory(state.directory / "services.json")
     nodes = _open_nodes(startup, state, services)
     agents = NodeAgentApi(
@@ -67,15 +66,11 @@ def open_registry(startup: Startup, state: OpenState, ca: Ca, ports: Ports) -> P
         path=state.directory / "agents.json",
     )
     agents.load()
-    claims = None
-    if settings.docker_nodes:
-        claims = ClaimFiles(state.directory / SITES_DIRECTORY, clock, nodes.set_claims, services.set_removed)
-        state.required.load(claims.load)
-        startup.add_jobs(claims.run)
-    keep_containers = nodes.silent.keep_containers
-    docker = DockerApi(
-        ca.authority, ca.tokens, state.audit, agents.machine_of, settings.docker_nodes, keep_containers, claims
-    )
+    containers: Containers | None = None
+    if "docker" in FEATURES:
+        containers = load_part("docker", "containers")(
+            startup, state, ca, nodes=nodes, agents=agents, services=services
+        )
     rotation = _open_rotation(startup, state, ca, nodes)
     peers = open_peers(startup, ports, rotation)
     if state.cluster is not None:
@@ -88,13 +83,13 @@ def open_registry(startup: Startup, state: OpenState, ca: Ca, ports: Ports) -> P
     inventory = Inventory(
         nodes,
         graph,
-        containers=docker.statuses,
+        containers=containers,
         mesh=lambda: publisher.mesh,
         gone=services.gone_hosts,
         pod_events=startup.pod_events.of,
         wall_clock=clock,
     )
-    return ProxyRegistry(nodes, services, secrets, agents, docker, graph, inventory, rotation, peers)
+    return ProxyRegistry(nodes, services, secrets, agents, graph, inventory, rotation, peers)
 
 
 def _open_nodes(startup: Startup, state: OpenState, services: ServiceMemory) -> Nodes:

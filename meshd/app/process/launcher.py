@@ -11,10 +11,13 @@ import importlib
 import sys
 
 from meshd.errors import MeshdError
+from meshd.features import load_part
 from meshd.internals.bytecode import BYTECODE
 
 LAZY_FLAG = "--lazy"
 """Before the module: its start matters more than its memory and its first responses, as for a short command."""
+DOCKER_PROGRAMS = {"meshd.app.docker.program": "proxy", "meshd.app.docker.cleaner": "cleaner"}
+"""An agent starts these in an image that may have another release (``--proxy-image``), so their names never change."""
 
 
 def main() -> None:
@@ -29,7 +32,9 @@ def main() -> None:
             from meshd.internals.classes import defer_classes
 
             defer_classes()
-        module = importlib.import_module(name)
+        module = (
+            load_part("docker", DOCKER_PROGRAMS[name]) if name in DOCKER_PROGRAMS else importlib.import_module(name)
+        )
         BYTECODE.keep()
         module.main()
     except MeshdError as error:

@@ -12,7 +12,6 @@ from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Document
 from meshd.control.api.operator.credentials import OperatorAuthenticator
 from meshd.control.api.orders import CertificateOrders
-from meshd.control.api.proxy.docker import DockerApi
 from meshd.control.api.proxy.handlers import PollLimits, SecretCheck, SecretLookup
 from meshd.control.api.proxy.nodes import NodeAgentApi
 from meshd.control.api.requests import Routes
@@ -115,7 +114,6 @@ class ApiContext:
     secrets: SecretLookup
     check_secrets: SecretCheck | None
     agents: NodeAgentApi
-    docker: DockerApi
     graph: CallReports
     rotation: RootRotation
     peers: Peers

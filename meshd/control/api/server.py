@@ -157,7 +157,7 @@ class ControlApi:
             **self._routes_of_calls(),
             **context.routes,
             **context.agents.routes,
-            **context.docker.routes,
+            **{route: handler for feature in context.features for route, handler in feature.routes.items()},
             **(mesh.routes if mesh else {}),
         }
 

@@ -21,7 +21,6 @@ from meshd.config.model.proxy import ProxyAttributes
 from meshd.control.api.handshakes import RootMismatches
 from meshd.control.api.operator.serving import serving_proxies
 from meshd.control.api.orders import CertificateOrders
-from meshd.control.api.proxy.docker import DockerApi
 from meshd.control.api.proxy.handlers import SecretLookup
 from meshd.control.api.proxy.nodes import NodeAgentApi
 from meshd.control.api.served_certs import automatic_statuses, merge_statuses
@@ -121,7 +120,6 @@ class Health:
     """Returns the hosts of the services that have lost all their proxies."""
     secrets: SecretLookup
     agents: NodeAgentApi
-    docker: DockerApi
     graph: CallReports
     peers: Peers
     supervisor: Supervisor
@@ -231,12 +229,13 @@ class Health:
             *label(Check.ROOTS, self._check_roots()),
             *label(Check.PROXIES, self._check_proxies()),
             *label(Check.NODE_CAPTURE, self.capture.check()),
-            *label(Check.CONTAINERS, (*self.docker.check(), *self.nodes.sites.check())),
+            *feature_lines(self.features, Check.CONTAINERS),
+            *label(Check.CONTAINERS, self.nodes.sites.check()),
             *label(Check.PROXIES, self.exposure(connected)),
             *label(Check.PROXIES, self.missing_roles(connected) if self.missing_roles else ()),
             *check_outages(connected),
             *check_reports(self.agents.problems(), PROXIES, "node agents"),
-            *check_refused_callers(connected, self.nodes.documents, self.docker.container_at),
+            *check_refused_callers(connected, self.nodes.documents, self.inventory.container_at),
             *label(Check.REQUESTS, self._check_traffic(targets, entries)),
             *feature_lines(self.features, Check.ROLLOUTS),
             *label(Check.PROXIES, check_east_west_gateways(settled_mesh) if settled_mesh else ()),

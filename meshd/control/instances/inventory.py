@@ -18,7 +18,7 @@ from meshd.config.kinds.registry import CORE
 from meshd.config.model.mesh import Mesh
 from meshd.config.yaml.document import Document
 from meshd.control.graph.builder import HOUR, CallReports, Report
-from meshd.control.instances.docker import Container, container_id, read_container
+from meshd.control.instances.containers import Container, Containers
 from meshd.control.instances.endpoints import read_endpoints
 from meshd.control.instances.instance import Instance, InstanceId, Platform, State, follow_instance
 from meshd.control.instances.kubernetes import EventsOf, as_last_known, pod_id, read_pod, read_unlisted_pod
@@ -34,6 +34,7 @@ from meshd.grouping import grouped
 from meshd.incremental.persistent import ChunkCache, difference
 from meshd.protocol.messages.docker import ContainerStatus
 from meshd.protocol.messages.graph import SERVER
+from meshd.protocol.messages.proxy import GoneContainer
 
 MAX_AGE: Final = 1.0
 """Seconds after which the instances are read again, although no source has announced a change."""
@@ -87,7 +88,7 @@ class Inventory:
     Args:
         nodes: The proxies, and the pods.
         reports: The reports of the proxies, which have their starts.
-        containers: Returns what the agents of Docker machines report, by machine.
+        containers: What the agents of Docker machines report. None without that feature.
         mesh: Returns the published mesh, once there is one.
         gone: Returns the hosts of the services that have lost all their proxies, and that nobody has removed.
         pod_events: Returns the events of a pod.
@@ -99,14 +100,14 @@ class Inventory:
         nodes: Nodes,
         reports: CallReports,
         *,
-        containers: Callable[[], Mapping[str, Sequence[ContainerStatus]]],
+        containers: Containers | None,
         mesh: Callable[[], Mesh | None],
         gone: Callable[[], Collection[str]],
         pod_events: EventsOf,
         wall_clock: Callable[[], float],
     ) -> None:
         self._nodes = nodes
-        self._containers = containers
+        self.containers = containers
         self._mesh = mesh
         self.gone = gone
         self._pod_events = pod_events
@@ -142,6 +143,14 @@ class Inventory:
         self._update()
         return self._instances.values()
 
+    def container_at(self, proxy: str, address: str) -> str:
+        """See ``Containers``."""
+        return "" if self.containers is None else self.containers.container_at(proxy, address)
+
+    def gone_containers(self, hosts: tuple[str, ...]) -> tuple[GoneContainer, ...]:
+        """See ``Containers``."""
+        return () if self.containers is None else tuple(self.containers.gone_containers(hosts))
+
     def _read_report(self, report: Report) -> None:
         key = report.key
         assert isinstance(key, NodeKey)
@@ -170,7 +179,8 @@ class Inventory:
             reporter.history, self._read_at = history, -math.inf
 
     def _update(self) -> None:
-        now, mesh, statuses = self._wall_clock(), self._mesh(), self._containers()
+        now, mesh = self._wall_clock(), self._mesh()
+        statuses = {} if self.containers is None else self.containers.statuses()
         nodes, listed = self._nodes, self._nodes.listed_clusters()
         inputs = (nodes.unsaved, nodes.interruptions, nodes.failure_reports, nodes.pods, id(mesh), statuses, listed)
         max_age = MAX_SETTLED_AGE if self._is_settled else MAX_AGE
@@ -185,7 +195,7 @@ class Inventory:
             instance = self._instances.get(instance_id)
             has_changed = own != self._sources.get(instance_id) or own.has_any_label(selectors)
             if instance is None or has_changed or not _is_settled(instance):
-                seen = _read(instance_id, own, mesh, now, demand, events=self._pod_events)
+                seen = self._read(instance_id, own, mesh, now, demand)
                 instance = follow_instance(instance, seen, now)
             instances[instance_id] = instance
         self._sources, self._instances = sources, instances
@@ -194,6 +204,21 @@ class Inventory:
         self._by_service = grouped((host, each) for each in present for host in each.services or (each.workload,))
         crashed = (instance for instance in instances.values() if instance.crashes and not instance.is_present)
         self._crashed = grouped((host, each) for each in crashed for host in each.services)
+
+    def _read(
+        self, instance_id: InstanceId, sources: _Sources, mesh: Mesh | None, now: float, demand: Demand
+    ) -> Instance:
+        pod, container, proxy, is_current = sources
+        if pod is not None:
+            instance = read_pod(pod, proxy, mesh, now, self._pod_events)
+            return instance if is_current else as_last_known(instance)
+        if instance_id.platform is Platform.DOCKER:
+            assert self.containers is not None
+            return self.containers.read_container(instance_id, container, proxy, mesh)
+        assert proxy is not None
+        if instance_id.platform is Platform.KUBERNETES:
+            return read_unlisted_pod(instance_id, proxy, mesh)
+        return read_process(instance_id, proxy, mesh, now, demand)
 
     def _demand(self) -> Demand:
         last_starts: dict[str, float] = {}
@@ -218,7 +243,7 @@ class Inventory:
         for proxy in self._proxies(now):
             workload, instance_id = places.get(proxy.key, (None, None))
             if instance_id is None or workload != proxy.workload or proxy.has_left:
-                instance_id = _find_place(proxy, self._pod_index)
+                instance_id = _find_place(proxy, self._pod_index, self.containers)
             self._places[proxy.key] = proxy.workload, instance_id
             own = sources.get(instance_id, _Sources())
             if own.proxy is not None:
@@ -260,29 +285,15 @@ class Inventory:
                 yield Proxy(key, reporter.node.workload, reporter.node.scope, reporter.history, has_left=True)
 
 
-def _find_place(proxy: Proxy, pods: PodIndex) -> InstanceId:
+def _find_place(proxy: Proxy, pods: PodIndex, containers: Containers | None) -> InstanceId:
     """Return the ID of the pod, container or process of a proxy."""
     # The address of a proxy that has left may belong to another pod by now.
     pod = None if proxy.has_left else pods.pod_of(proxy.workload)
     if pod is not None:
         return pod_id(pod)
     platform = Platform.KUBERNETES if is_injected(proxy.workload) else Platform.PROCESS
-    return container_id(proxy.workload) or InstanceId(platform, proxy.key.spiffe_id, proxy.key.name)
-
-
-def _read(
-    instance_id: InstanceId, sources: _Sources, mesh: Mesh | None, now: float, demand: Demand, *, events: EventsOf
-) -> Instance:
-    pod, container, proxy, is_current = sources
-    if pod is not None:
-        instance = read_pod(pod, proxy, mesh, now, events)
-        return instance if is_current else as_last_known(instance)
-    if instance_id.platform is Platform.DOCKER:
-        return read_container(instance_id, container, proxy, mesh)
-    assert proxy is not None
-    if instance_id.platform is Platform.KUBERNETES:
-        return read_unlisted_pod(instance_id, proxy, mesh)
-    return read_process(instance_id, proxy, mesh, now, demand)
+    container = None if containers is None else containers.container_id(proxy.workload)
+    return container or InstanceId(platform, proxy.key.spiffe_id, proxy.key.name)
 
 
 def _is_settled(instance: Instance) -> bool:

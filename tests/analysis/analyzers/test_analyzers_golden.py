@@ -12,7 +12,7 @@ from meshd.analysis.analyzers.registry import analyze, run
 from meshd.config.documents.source import read_entries
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import Document
-from tests.analysis.analyzers.cases import ISTIO_ANALYZERS
+from tests.support.builders.analyzers import ISTIO_ANALYZERS
 from tests.support.builders.documents import LOADER
 from tests.support.builders.resources import document
 

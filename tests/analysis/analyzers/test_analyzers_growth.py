@@ -27,7 +27,7 @@ from meshd.config.model.mesh import MeshBuilder
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.loader import Loader
 from meshd.protocol.snapshot import encoder
-from tests.analysis.analyzers.cases import context_of, policy, rule, service, virtual_service, workload
+from tests.support.builders.analyzers import context_of, policy, rule, service, virtual_service, workload
 from tests.support.builders.resources import document
 from tests.support.counting import calls
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from meshd.config.kinds.networking.proxies import Gateway
 from meshd.config.kinds.registry import NETWORKING
 from meshd.config.model.discovery.kubernetes import labels_text
-from tests.analysis.analyzers.cases import deployment, istio, join, loaded_context, pod
+from tests.support.builders.analyzers import deployment, istio, join, loaded_context, pod
 from tests.support.builders.resources import resource
 
 GATEWAY = istio("Gateway", "g", "{servers: [{port: {number: 80, name: a, protocol: HTTP}, hosts: ['*']}]}")

@@ -11,7 +11,7 @@ from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import Finding
 from meshd.config.model.mesh import Mesh, MeshBuilder
 from meshd.config.model.proxy import ProxyAttributes
-from tests.analysis.analyzers.cases import istio, join, namespace, pod, service, workload
+from tests.support.builders.analyzers import istio, join, namespace, pod, service, workload
 from tests.support.builders.documents import accepted_documents, documents
 from tests.support.builders.random_mesh import RandomMesh
 from tests.support.builders.resources import app_policy, app_service, http_gateway, route_to

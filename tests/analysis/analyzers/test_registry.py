@@ -7,18 +7,17 @@ from pathlib import Path
 
 import pytest
 
-from meshd.analysis import analyzers
 from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext
 from meshd.analysis.analyzers.registry import ALL_ANALYZERS, CODES, MODULES, run
 from meshd.config.kinds.problems import IRRELEVANT_KIND, KIND_NOT_SUPPORTED, LARGE_TABLE, NO_OBJECT, SYNTAX_ERROR
 from meshd.config.model import codes
 from meshd.config.model.findings import Finding
-from tests.analysis.analyzers.cases import ISTIO_ANALYZERS
+from tests.support.builders.analyzers import ISTIO_ANALYZERS
 from tests.support.builders.corpus import expectations
 from tests.support.builders.documents import documents
 from tests.support.builders.resources import document, resource
+from tests.support.features import sources_of
 
-FOLDER = Path(analyzers.__file__).parent
 OF_READING = {"IST0106", "IST0133", "MD0002", "MD0005", "MD0006", "MD0007", "MD0008", "MD0070", "MD0072"} | {
     "MD0275",
     KIND_NOT_SUPPORTED,
@@ -38,7 +37,7 @@ def test_names_are_unique() -> None:
 def test_every_code_is_defined_once_and_registered() -> None:
     defined = [
         node.args[0].value
-        for path in (*FOLDER.rglob("*.py"), Path(codes.__file__))
+        for path in (*sources_of("analysis/analyzers"), Path(codes.__file__))
         for node in ast.walk(ast.parse(path.read_text()))
         if isinstance(node, ast.Call) and getattr(node.func, "id", "") == "Code"
     ]
@@ -47,7 +46,7 @@ def test_every_code_is_defined_once_and_registered() -> None:
 
 
 def test_every_module_with_analyzers_is_listed() -> None:
-    with_analyzers = [path for path in FOLDER.glob("*/**/*.py") if "\n@analyzer(" in path.read_text()]
+    with_analyzers = [path for path in sources_of("analysis/analyzers") if "\n@analyzer(" in path.read_text()]
     assert sorted(with_analyzers) == sorted(Path(module.__file__) for module in MODULES)
 
 

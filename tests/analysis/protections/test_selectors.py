@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.analysis.protections.analyzer import check_protections
-from tests.analysis.analyzers.cases import istio, join, pod, service, summaries
+from tests.support.builders.analyzers import istio, join, pod, service, summaries
 from tests.support.builders.resources import http_gateway, route_to
 
 SHOP = pod("p", "app: shop, version: v1")

@@ -17,7 +17,6 @@ from meshd.app.control.state import OpenState
 from meshd.app.control.watchers import Watchers
 from meshd.control.api.context import ApiContext
 from meshd.control.api.orders import CertificateOrders
-from meshd.control.api.proxy.docker import DockerApi
 from meshd.control.api.proxy.handlers import ProxyApi
 from meshd.control.api.server import ControlApi
 from meshd.control.ca.signing.rotation import RootRotation
@@ -36,11 +35,12 @@ from meshd.control.staleness.gate import StaleGate
 from meshd.control.store.api import ChangeApi
 from meshd.control.store.apply import ChangeDependencies
 from meshd.control.store.history import VersionHistory
+from tests.support.features import sources_of
 
 PACKAGE = Path(meshd.app.control.__file__).parent
 PARTS = (
     *(OpenState, Ca, ProxyRegistry, Watchers, ServedApi, Explainer, RemoteClusters),
-    *(ApiContext, CertificateOrders, ControlApi, ProxyApi, DockerApi, ChangeApi, QuotaUsageApi),
+    *(ApiContext, CertificateOrders, ControlApi, ProxyApi, ChangeApi, QuotaUsageApi),
     *(ServiceGraphApi, RecordedCallsApi, HealthApi, Health, StaleGate, RootRotation, Peers, PeerExchange),
     *(Nodes, ClaimFiles, ServiceMemory, VersionHistory, ChangeDependencies, ChangeGuards),
 )
@@ -68,9 +68,9 @@ def test_a_group_of_parts_is_frozen(part):
         setattr(object.__new__(part), attrs.fields(part)[0].name, None)
 
 
-@pytest.mark.parametrize("path", sorted(PACKAGE.rglob("*.py")), ids=lambda path: path.name)
+@pytest.mark.parametrize("path", sources_of("app/control"), ids=lambda path: path.name)
 def test_no_module_assigns_to_another_part(path):
-    name = path.relative_to(PACKAGE).as_posix()
+    name = path.as_posix().removeprefix(f"{PACKAGE}/")
     assigned = {
         ast.unparse(node)
         for node in ast.walk(ast.parse(path.read_text()))

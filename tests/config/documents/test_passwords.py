@@ -9,13 +9,13 @@ import attrs
 import pytest
 
 from meshd.analysis.explain.routing import first_filter_reply
-from meshd.capture.docker.containers import HOST, PASSWORD, Container, workload_of
 from meshd.config.documents.passwords import SitePassword, password_resource
 from meshd.config.documents.publish import Site
 from meshd.control.sources.sidecars.claims import Claim, parse_sites, updated_claims
 from meshd.control.sources.sidecars.passwords import merge_labels
 from meshd.control.sources.sidecars.sites import PublishedSites
 from meshd.errors import ConfigError
+from meshd.features.docker.capture.containers import HOST, PASSWORD, Container, workload_of
 from meshd.net.http.headers import RequestHead
 from meshd.protocol.messages.builds import BUILD_CREATED
 from meshd.protocol.messages.docker import ContainerService

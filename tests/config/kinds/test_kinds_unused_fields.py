@@ -9,6 +9,7 @@ from typing import Final
 import pytest
 
 import meshd
+from tests.support.features import sources_of
 from tools.reference.fields import MESH_ROOTS, classes, fields, roots, status_of
 
 NAMES: Final = re.compile(r"\.([A-Za-z_]\w*)|[\"']([A-Za-z_]\w*)[\"']")
@@ -71,10 +72,9 @@ def test_all_fields_without_effect_are_known() -> None:
 def test_every_other_field_is_read() -> None:
     root = Path(meshd.__file__).parent
     used: set[str] = set()
-    for path in root.rglob("*.py"):
-        if not str(path.relative_to(root)).startswith(ONLY_CHECKED):
-            for attribute, text in NAMES.findall(path.read_text(encoding="utf-8")):
-                used.add(attribute or text)
+    for path in set(root.rglob("*.py")) - set(sources_of(*ONLY_CHECKED)):
+        for attribute, text in NAMES.findall(path.read_text(encoding="utf-8")):
+            used.add(attribute or text)
     # ``from`` is a keyword of Python.
     unread = {each for each in supported_or_not()["supported"] if each.rpartition(".")[2] not in {*used, "from"}}
     assert unread == ONLY_VALIDATED

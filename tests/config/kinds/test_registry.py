@@ -12,6 +12,7 @@ import meshd
 from meshd.config.extensions.registry import KINDS
 from meshd.config.kinds.networking.virtual_service import VirtualService
 from meshd.config.kinds.registry import kind_of
+from tests.support.features import sources_of
 from tools.reference.fields import MESH_ROOTS, classes, fields, roots, status_of
 
 PACKAGE = Path(meshd.__file__).parent
@@ -27,7 +28,7 @@ ONLY_VALIDATED = {
 def mentioned() -> Iterator[str]:
     """Every attribute and text in the code that compiles documents, or wires up who reads them."""
     folders = ("config/model", "config/documents", "config/compiler", "config/extensions", "control", "app/control")
-    for path in (path for folder in folders for path in (PACKAGE / folder).rglob("*.py")):
+    for path in sources_of(*folders):
         for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
             if isinstance(node, ast.Attribute):
                 yield node.attr

@@ -8,12 +8,12 @@ import attrs
 import pytest
 
 from meshd.analysis.analyzers.registry import analyze
-from meshd.capture.docker.containers import workload_of
 from meshd.config.model.discovery.services import merge_declarations
 from meshd.config.model.mesh import Mesh
 from meshd.control.sources.instances import CONSUL, NOMAD, Instance, service_documents
 from meshd.control.sources.nomad_services import ServiceName, read_registrations
 from meshd.control.sources.sidecars.workloads import documents
+from meshd.features.docker.capture.containers import workload_of
 from meshd.protocol.messages.long_polls import LONG_POLLS
 from tests.support.builders.containers import LABELLED, container
 from tests.support.builders.workloads import workload

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from meshd.features.mixer.analyzers import ineffective_mixer_actions, invalid_mixer_adapters
 from meshd.features.mixer.model.descriptors import Variety
-from tests.analysis.analyzers.cases import lines
 from tests.features.mixer.builders import settings, template
+from tests.support.builders.analyzers import lines
 from tests.support.builders.resources import mixer_rule, resource
 
 KEYVAL = template("keyval", Variety.CHECK_WITH_OUTPUT, {"key": (1, "string")}, {"value": (2, "string")}).descriptor

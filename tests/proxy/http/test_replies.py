@@ -30,6 +30,7 @@ from meshd.proxy.http.replies import (
 from meshd.request.exchange import Reply
 from tests.support.builders.snapshots import ALWAYS, PASSTHROUGH, cluster, forward, outbound, route, service_cluster
 from tests.support.fakes.backends import Answer, hang, reset
+from tests.support.features import sources_of
 from tests.support.mesh.engine import RunningProxy
 
 UF = ResponseFlag.UPSTREAM_CONNECTION_FAILURE
@@ -324,9 +325,9 @@ LATER = {
     "ext_authz/filter.py": "``_refusal`` adds the reason",
     "ext_authz/http.py": "``_refusal`` adds the reason",
     "ext_authz/grpc.py": "``_refusal`` adds the reason",
-    "nginx/auth_request.py": "``_refusal`` adds the reason",
-    "nginx/certificates.py": "``_missing`` adds the reason",
-    "mixer/grpc.py": "``_refusal`` of the check adds the reason",
+    "nginx/filters/auth_request.py": "``_refusal`` adds the reason",
+    "nginx/filters/certificates.py": "``_missing`` adds the reason",
+    "mixer/filters/grpc.py": "``_refusal`` of the check adds the reason",
 }
 
 
@@ -334,8 +335,7 @@ LATER = {
 def test_every_reply_in_the_source_has_a_reason() -> None:
     missing = [
         f"{path.relative_to(PACKAGE)}:{call.lineno}"
-        for room in ("proxy", "policy")
-        for path in (PACKAGE / room).rglob("*.py")
+        for path in sources_of("proxy", "policy")
         for call in _replies(path)
         if not any(each.arg == "reason" for each in call.keywords) and not any(map(str(path).endswith, LATER))
     ]

@@ -1,4 +1,4 @@
-"""A call to one instance reaches it, and checks its identity. ``tests/app/docker/test_network.py`` has real calls."""
+"""A call to one instance reaches it, and checks its identity. ``tests/features/docker/programs/test_network.py`` has real calls."""
 
 from __future__ import annotations
 

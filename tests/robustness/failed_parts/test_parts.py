@@ -49,7 +49,7 @@ COVERAGE = {
         " If it hangs, its probes make it unready and restart it: tests/kubernetes/test_release.py"
     ),
     Check.CONTAINERS: (
-        "the reports of Docker's agents: tests/control/api/proxy/test_docker.py. The agent itself is a node agent, and"
+        "the reports of Docker's agents: tests/features/docker/test_api.py. The agent itself is a node agent, and"
         " tests/docker/test_release.py kills one"
     ),
     Check.ROOTS: "here",

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from meshd.capture.docker.containers import COMPOSE_PROJECT, ICC_OPTION, INJECT, OPENED_BY_AGENT, Container
-from meshd.capture.docker.plan import EngineState
+from meshd.features.docker.capture.containers import COMPOSE_PROJECT, ICC_OPTION, INJECT, OPENED_BY_AGENT, Container
+from meshd.features.docker.capture.plan import EngineState
 
 LABELLED = {INJECT: "true", COMPOSE_PROJECT: "shop"}
 CLOSED = {"Labels": {OPENED_BY_AGENT: "true", COMPOSE_PROJECT: "shop"}, "Options": {ICC_OPTION: "false"}}

@@ -91,7 +91,7 @@ def make_explainer(documents, **given) -> Explainer:
     return Explainer(documents=documents, **defaults | given)
 
 
-def make_api_context(state, wall_clock, **given) -> ApiContext:
+def make_api_context(state, wall_clock, *, containers=None, **given) -> ApiContext:
     """The context of a control plane without a store. The caller gives the CA, the publisher and the registry."""
     defaults = {
         **{name: Unused() for name in ("changer", "guards", "health", "explainer", "rotation")},
@@ -108,7 +108,7 @@ def make_api_context(state, wall_clock, **given) -> ApiContext:
         "calls": UncountedCalls(None, wall_clock, lambda: None, ComparedNames, Unused()),
     }
     parts = defaults | given
-    inventory = inventory_of(parts["nodes"], parts["graph"], wall_clock)
+    inventory = inventory_of(parts["nodes"], parts["graph"], wall_clock, containers=containers)
     activity = activity_of(parts["nodes"], parts["graph"], inventory, wall_clock)
     intercepts = Intercepts(
         inventory=inventory,

@@ -1,9 +1,12 @@
 """Instances and inventories with defaults."""
 
+from types import SimpleNamespace
+
 from meshd.control.graph.activity import ServiceActivity
 from meshd.control.instances.builds import Build
 from meshd.control.instances.instance import Instance, InstanceId, Platform, State
 from meshd.control.instances.inventory import Inventory
+from meshd.features import FEATURES
 
 
 def instance(name="web-1", platform=Platform.PROCESS, **fields):
@@ -12,7 +15,18 @@ def instance(name="web-1", platform=Platform.PROCESS, **fields):
     return Instance(id=InstanceId(platform, "", name), **defaults | fields)
 
 
-def inventory_of(nodes, reports, clock, *, containers=dict, mesh=lambda: None, gone=tuple, events=lambda *_: None):
+def containers_of(statuses):
+    """The containers for an inventory, from a function that returns their statuses by machine. None without Docker."""
+    if "docker" not in FEATURES:
+        return None
+    from meshd.features.docker import instances
+
+    return SimpleNamespace(
+        statuses=statuses, container_id=instances.container_id, read_container=instances.read_container
+    )
+
+
+def inventory_of(nodes, reports, clock, *, containers=None, mesh=lambda: None, gone=tuple, events=lambda *_: None):
     return Inventory(nodes, reports, containers=containers, mesh=mesh, gone=gone, pod_events=events, wall_clock=clock)
 
 

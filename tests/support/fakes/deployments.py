@@ -8,8 +8,8 @@ from subprocess import CompletedProcess
 import attrs
 import trio
 
-from meshd.capture.docker.containers import COMPOSE_PROJECT, COMPOSE_SERVICE, INJECT, ROLE, ROLLOUT
 from meshd.errors import ConfigError
+from meshd.features.docker.capture.containers import COMPOSE_PROJECT, COMPOSE_SERVICE, INJECT, ROLE, ROLLOUT
 from meshd.features.rollouts.deploy.docker import Docker, DockerError
 from meshd.features.rollouts.deploy.messages import MeshState, Sidecar
 from meshd.features.rollouts.deploy.project import CONFIG_HASH, Replica, Service

@@ -7,10 +7,10 @@ from collections import defaultdict
 from contextlib import contextmanager
 from unittest.mock import Mock
 
-from meshd.capture.docker.kernel import Kernel
-from meshd.capture.docker.nftables import Nftables
-from meshd.capture.docker.versions import RuleVersion
 from meshd.errors import StartError
+from meshd.features.docker.capture.kernel import Kernel
+from meshd.features.docker.capture.nftables import Nftables
+from meshd.features.docker.capture.versions import RuleVersion
 
 
 class FakeMachine(Kernel):

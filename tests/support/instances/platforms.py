@@ -16,14 +16,14 @@ from meshd.app.control.program import ControlPlane
 from meshd.app.proxy.sidecar import SidecarRole
 from meshd.app.proxy.start import ProxyProgram
 from meshd.app.settings import ListenAddress, Logging, SidecarSettings, Workload
-from meshd.capture.docker.containers import COMPOSE_SERVICE, INJECT, build_labels
-from meshd.capture.docker.exits import ExitHistory, record_event
-from meshd.capture.docker.plan import make_plan
-from meshd.capture.docker.statuses import Observation, find_statuses
 from meshd.certs.authority import Subject
 from meshd.certs.spiffe.svid import utc_text
 from meshd.config.model.discovery.localities import NODE
 from meshd.control.sources.kubernetes.conversion import trim_object
+from meshd.features.docker.capture.containers import COMPOSE_SERVICE, INJECT, build_labels
+from meshd.features.docker.capture.exits import ExitHistory, record_event
+from meshd.features.docker.capture.plan import make_plan
+from meshd.features.docker.capture.statuses import Observation, find_statuses
 from meshd.net.address import Address
 from meshd.protocol.messages.docker import REPORT_PATH, EngineReport
 from meshd.protocol.messages.proxy import WORKLOAD_NAME, write

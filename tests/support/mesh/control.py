@@ -32,7 +32,6 @@ from meshd.control.api.context import ApiContext
 from meshd.control.api.listener import ApiListener, ServingLimits, make_tls_handshaker
 from meshd.control.api.operator.console import OperatorApi
 from meshd.control.api.operator.credentials import OperatorAuthenticator, OperatorStore
-from meshd.control.api.proxy.docker import DockerApi
 from meshd.control.api.proxy.nodes import Identities, NodeAgentApi
 from meshd.control.api.server import ControlApi
 from meshd.control.audit import AuditLog
@@ -42,11 +41,13 @@ from meshd.control.ca.bundle import BundleEndpoint
 from meshd.control.ca.issuer import ControlIdentity, Issuer
 from meshd.control.ca.jwt import JwtAuthority
 from meshd.control.ca.tokens import TokenStore
+from meshd.control.features import FeatureParts
 from meshd.control.publisher import Publisher
 from meshd.control.quotas.counters import SharedQuotas
 from meshd.control.registry.proxies import NodeFile, NodeLimits
 from meshd.control.registry.status import deviation_findings
 from meshd.errors import ConfigError, ConnectionLost
+from meshd.features import FEATURES
 from meshd.net.abc import Connection, Network
 from meshd.net.access import PortAccess
 from meshd.net.address import Address
@@ -155,15 +156,15 @@ class RunningControl:
             changed=lambda: self.publisher.changed,
             wall_clock=self.clock,
         )
-        self.docker = DockerApi(
-            self.authority,
-            self.tokens,
-            self.audit,
-            self.workloads.machine_of,
-            ("docker-*",),
-            lambda _machine, _containers: None,
-            None,
-        )
+        self.docker, features = None, ()
+        if "docker" in FEATURES:
+            from meshd.features.docker.api import DockerApi
+
+            machine_of = self.workloads.machine_of
+            self.docker = DockerApi(
+                self.authority, self.tokens, self.audit, machine_of, ("docker-*",), lambda *_: None, None
+            )
+            features = (FeatureParts(routes=self.docker.routes),)
         joining = NodeAttestation(
             self.issuer,
             self.tokens,
@@ -197,7 +198,8 @@ class RunningControl:
             count=lambda endpoint, status: self.counted.append((endpoint, status)),
             routes={**joining.routes, **published.routes},
             agents=self.workloads,
-            docker=self.docker,
+            containers=self.docker,
+            features=features,
             counters=SharedQuotas(self.state / "quotas.jsonl", self.clock, lambda: get("quotas", ())),
             **given,
         )

@@ -129,6 +129,7 @@ def load() -> None:
     recompilation.install()
     for module in pkgutil.walk_packages(meshd.cli.__path__, "meshd.cli."):
         importlib.import_module(module.name)
+    meshd.cli.commands.build_application()
 
 
 def serve(listener: socket.socket) -> None:

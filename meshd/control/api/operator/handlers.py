@@ -242,7 +242,7 @@ class OperatorApiHandlers:
             starting=starting_proxies(nodes.members(), trio.current_time()),
             stuck=stuck_proxies(nodes.members(), trio.current_time()),
             instances=instance_statuses(context.inventory.all()),
-            containers=tuple(context.docker.gone_containers(gone)),
+            containers=context.inventory.gone_containers(gone),
         )
 
     def _lagging_nodes(self) -> Iterator[LaggingNode]:

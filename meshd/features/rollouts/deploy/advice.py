@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from meshd.capture.docker.containers import has_rollout_label
+from meshd.features.docker.capture.containers import has_rollout_label
 from meshd.features.rollouts.deploy.project import Replica, Service
 from meshd.protocol.messages.builds import ID_LENGTH
 

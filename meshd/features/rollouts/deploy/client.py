@@ -13,11 +13,11 @@ from typing import Final, TypeVar
 import attrs
 import trio
 
-from meshd.capture.docker.containers import COMPOSE_PROJECT, INJECT, ROLE
-from meshd.capture.docker.project import COMPOSE_DIRECTORY
 from meshd.cli.clients.meshes import belongs_to_systemd, has_default_control_plane
 from meshd.cli.clients.runner import run_async
 from meshd.errors import ConfigError, MeshdError, StartError
+from meshd.features.docker.capture.containers import COMPOSE_PROJECT, INJECT, ROLE
+from meshd.features.docker.capture.project import COMPOSE_DIRECTORY
 from meshd.features.rollouts.cli.client import RolloutClient, connect
 from meshd.features.rollouts.deploy.docker import Docker, DockerError
 from meshd.features.rollouts.deploy.mesh import ControlPlane, find_control

@@ -16,9 +16,9 @@ from typing import Final
 import attrs
 import trio
 
-from meshd.capture.docker.containers import COMPOSE_PROJECT
 from meshd.cli.output import print_message
 from meshd.errors import ConfigError
+from meshd.features.docker.capture.containers import COMPOSE_PROJECT
 from meshd.features.rollouts.deploy.docker import EXIT_TIMEOUT, QUERY_TIMEOUT, Docker, DockerError
 from meshd.features.rollouts.deploy.probes import script_command
 from meshd.features.rollouts.deploy.project import Build, Replica, Service, wanted_count

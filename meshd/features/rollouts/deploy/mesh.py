@@ -9,9 +9,9 @@ from typing import Final
 
 import attrs
 
-from meshd.capture.docker.containers import ROLE
 from meshd.cli.clients import changes
 from meshd.errors import UNREACHABLE, ConfigError, StartError
+from meshd.features.docker.capture.containers import ROLE
 from meshd.features.rollouts.deploy.docker import MAX_LINE_SIZE, Docker, DockerError, Helper, start_helper
 from meshd.features.rollouts.deploy.messages import MeshState
 from meshd.features.rollouts.deploy.project import Replica

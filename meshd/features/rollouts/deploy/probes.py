@@ -13,12 +13,12 @@ from urllib.parse import quote
 import attrs
 import trio
 
-from meshd.capture.docker.containers import HTTP_PORT, ContainerWorkload, workload_of
-from meshd.capture.docker.kernel import parse_listening_ports
-from meshd.capture.docker.messages import GATEWAY_PORTS
 from meshd.cli.output import print_message
 from meshd.config.documents.publish import parse_site
 from meshd.config.model.discovery.services import is_sticky
+from meshd.features.docker.capture.containers import HTTP_PORT, ContainerWorkload, workload_of
+from meshd.features.docker.capture.kernel import parse_listening_ports
+from meshd.features.docker.capture.messages import GATEWAY_PORTS
 from meshd.features.rollouts.deploy.docker import Docker, DockerError
 from meshd.features.rollouts.deploy.project import Replica
 from meshd.units import SECONDS

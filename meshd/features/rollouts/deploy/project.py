@@ -11,10 +11,10 @@ from typing import Any, Final, NamedTuple
 
 import attrs
 
-from meshd.capture.docker import containers
-from meshd.capture.docker.containers import COMPOSE_SERVICE, Container
-from meshd.capture.docker.project import COMPOSE_DIRECTORY
 from meshd.errors import ConfigError
+from meshd.features.docker.capture import containers
+from meshd.features.docker.capture.containers import COMPOSE_SERVICE, Container
+from meshd.features.docker.capture.project import COMPOSE_DIRECTORY
 from meshd.features.rollouts.kinds import rollout_of_label
 
 DEFAULT_TIMEOUT: Final = 1200.0

@@ -12,7 +12,11 @@ from typing import Final
 import attrs
 import trio
 
-from meshd.capture.docker.containers import (
+from meshd.cli.clients.runner import map_concurrently
+from meshd.cli.output import print_message
+from meshd.config.model.hosts import service_host
+from meshd.errors import ConfigError, MeshdError, StartError
+from meshd.features.docker.capture.containers import (
     COMPOSE_SERVICE,
     HOST,
     INJECT,
@@ -21,10 +25,6 @@ from meshd.capture.docker.containers import (
     is_labelled,
     workload_of,
 )
-from meshd.cli.clients.runner import map_concurrently
-from meshd.cli.output import print_message
-from meshd.config.model.hosts import service_host
-from meshd.errors import ConfigError, MeshdError, StartError
 from meshd.features.rollouts.deploy import advice, project, steps
 from meshd.features.rollouts.deploy.compose import Compose
 from meshd.features.rollouts.deploy.docker import DockerError

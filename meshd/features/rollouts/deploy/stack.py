@@ -6,11 +6,11 @@ from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack
 
 from meshd.app.process.runtime import expected_error
-from meshd.capture.docker.containers import ROLE
-from meshd.capture.docker.gateway import gateway_name
 from meshd.cli.clients.runner import run_async
 from meshd.cli.output import print_message
 from meshd.errors import ConfigError, MeshdError, StartError
+from meshd.features.docker.capture.containers import ROLE
+from meshd.features.docker.capture.gateway import gateway_name
 from meshd.features.rollouts.deploy import project
 from meshd.features.rollouts.deploy.compose import Compose, read_service
 from meshd.features.rollouts.deploy.docker import Docker

@@ -10,7 +10,7 @@ from meshd.analysis.analyzers.istio.annotations import (
     invalid_annotations,
     value_problem,
 )
-from tests.analysis.analyzers.cases import deployment, join, namespace, pod, service, sorted_findings, summaries
+from tests.support.builders.analyzers import deployment, join, namespace, pod, service, sorted_findings, summaries
 
 
 def on_pod(annotation: str, labels: str = "") -> str:

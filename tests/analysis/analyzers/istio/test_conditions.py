@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.analysis.analyzers.istio.conditions import check_conditions
-from tests.analysis.analyzers.cases import istio, service, sorted_findings, summaries
+from tests.support.builders.analyzers import istio, service, sorted_findings, summaries
 
 STATUS = "status: {conditions: [{type: %s, status: '%s', reason: R, message: why}]}\n"
 POLICY = istio("AuthorizationPolicy", "p", "{}")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from meshd.analysis.analyzers.istio.deprecations import check_lightstep, deprecated_fields
-from tests.analysis.analyzers.cases import istio, mesh, summaries
+from tests.support.builders.analyzers import istio, mesh, summaries
 from tests.support.builders.resources import document
 
 FAULT = "{hosts: [a.b.c], http: [{fault: {delay: {%s, fixedDelay: 1s}}, route: [{destination: {host: a.b.c}}]}]}"

@@ -6,7 +6,7 @@ import pytest
 
 from meshd.analysis.analyzers.istio.destination_rules import unselected_subsets, unverified_server_certificates
 from meshd.config.kinds.problems import Level
-from tests.analysis.analyzers.cases import deployment, istio, join, pod, service, sorted_findings, summaries
+from tests.support.builders.analyzers import deployment, istio, join, pod, service, sorted_findings, summaries
 
 SHOP = service("shop", "{port: 80, name: http}", selector="app: shop")
 RULE = istio("DestinationRule", "r", "{host: shop, subsets: [{name: v1, labels: {version: v1}}]}")

@@ -10,7 +10,7 @@ from meshd.analysis.analyzers.istio.envoy_filters import (
     check_route_caches,
     check_tls_patches,
 )
-from tests.analysis.analyzers.cases import istio, sorted_findings, summaries
+from tests.support.builders.analyzers import istio, sorted_findings, summaries
 
 
 def patch(operation: str, target: str, *, value: str = "{name: a}", match: str = "") -> str:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.analysis.analyzers.istio.gateway_api import check_crd_versions, check_selectors, outdated_crds
-from tests.analysis.analyzers.cases import istio, pod, sorted_findings, summaries
+from tests.support.builders.analyzers import istio, pod, sorted_findings, summaries
 
 GATEWAY = pod("g", "gateway.networking.k8s.io/gateway-name: bookinfo, app: a")
 SPECS = {

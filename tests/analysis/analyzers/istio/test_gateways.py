@@ -14,7 +14,7 @@ from meshd.analysis.analyzers.istio.gateways import (
     conflicting_gateways,
     duplicate_certificates,
 )
-from tests.analysis.analyzers.cases import deployment, istio, join, pod, service, sorted_findings, summaries
+from tests.support.builders.analyzers import deployment, istio, join, pod, service, sorted_findings, summaries
 
 MINE = "gate: mine"
 

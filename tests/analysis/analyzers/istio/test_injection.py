@@ -8,7 +8,7 @@ import pytest
 
 from meshd.analysis.analyzers.istio.injection import check_injection, check_proxy_images
 from meshd.analysis.analyzers.istio.webhooks import check_auto_images
-from tests.analysis.analyzers.cases import deployment, istio, join, mesh, namespace, pod, summaries
+from tests.support.builders.analyzers import deployment, istio, join, mesh, namespace, pod, summaries
 from tests.support.builders.resources import resource
 
 PROXY = "containers: [{name: app, image: app}, {name: istio-proxy, image: hub/proxyv2:1}]"

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from meshd.analysis.analyzers.istio.jwks import unrestricted_jwks_fetches
-from tests.analysis.analyzers.cases import deployment, istio, sorted_findings, summaries
+from tests.support.builders.analyzers import deployment, istio, sorted_findings, summaries
 
 AUTHENTICATION = istio("RequestAuthentication", "r", "{jwtRules: [{issuer: x, jwksUri: 'https://a.b.c/k'}]}")
 

@@ -10,7 +10,7 @@ from meshd.analysis.analyzers.istio.selectors import (
     check_sidecars,
     check_telemetries,
 )
-from tests.analysis.analyzers.cases import deployment, istio, join, mesh, namespace, pod, summaries
+from tests.support.builders.analyzers import deployment, istio, join, mesh, namespace, pod, summaries
 
 PROXY = "containers: [{name: istio-proxy, image: x}]"
 SHOP = pod("p", "app: shop", spec=PROXY)

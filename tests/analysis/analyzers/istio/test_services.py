@@ -12,7 +12,7 @@ from meshd.analysis.analyzers.istio.services import (
     conflicting_protocols,
     missing_addresses,
 )
-from tests.analysis.analyzers.cases import (
+from tests.support.builders.analyzers import (
     deployment,
     istio,
     join,

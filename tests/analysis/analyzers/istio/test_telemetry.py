@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from meshd.analysis.analyzers.istio.telemetry import check_telemetry_providers
-from tests.analysis.analyzers.cases import istio, mesh, summaries
+from tests.support.builders.analyzers import istio, mesh, summaries
 
 
 def telemetry(logging: str) -> str:

@@ -13,7 +13,7 @@ from meshd.analysis.analyzers.istio.virtual_services import (
     hosts_without_gateway,
 )
 from meshd.analysis.analyzers.meshd.gateways import hosts_without_routes
-from tests.analysis.analyzers.cases import deployment, istio, join, pod, service, sorted_findings, summaries
+from tests.support.builders.analyzers import deployment, istio, join, pod, service, sorted_findings, summaries
 from tests.support.builders.resources import kubernetes_gateway
 
 

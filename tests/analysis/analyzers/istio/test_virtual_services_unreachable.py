@@ -7,7 +7,7 @@ import pytest
 from meshd.analysis.analyzers.context import AnalyzerContext
 from meshd.analysis.analyzers.istio.virtual_services import check_reachability
 from meshd.analysis.analyzers.registry import run
-from tests.analysis.analyzers.cases import ISTIO_ANALYZERS
+from tests.support.builders.analyzers import ISTIO_ANALYZERS
 from tests.support.builders.documents import LOADER
 from tests.support.builders.resources import document
 

@@ -6,7 +6,7 @@ import pytest
 
 from meshd.analysis.analyzers.istio.webhooks import check_external_control_plane, check_injectors, selector_matches
 from meshd.config.kinds.fields import freeze
-from tests.analysis.analyzers.cases import service, sorted_findings, summaries
+from tests.support.builders.analyzers import service, sorted_findings, summaries
 
 ISTIOD = service("istiod", "{port: 443}", namespace="istio-system")
 

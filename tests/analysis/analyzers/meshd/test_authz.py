@@ -10,7 +10,7 @@ from meshd.analysis.analyzers.meshd.authz import (
     requests_on_tcp,
     skipped_authorizers,
 )
-from tests.analysis.analyzers.cases import assert_needs_all, codes, lines, policy, service, workload
+from tests.support.builders.analyzers import assert_needs_all, codes, lines, policy, service, workload
 from tests.support.builders.resources import mesh_config, resource
 
 A = workload("a", "app: a")

@@ -11,7 +11,7 @@ from meshd.analysis.analyzers.meshd.authz_values import (
 )
 from meshd.config.kinds.mesh.config import NormalizationType
 from meshd.net.http.paths import normalizer
-from tests.analysis.analyzers.cases import codes, lines, policy
+from tests.support.builders.analyzers import codes, lines, policy
 from tests.support.builders.resources import mesh_config
 
 

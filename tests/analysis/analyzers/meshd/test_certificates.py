@@ -17,8 +17,8 @@ from meshd.analysis.analyzers.meshd.certificates import (
     check_listener_certificates,
 )
 from meshd.analysis.analyzers.registry import analyze
-from tests.analysis.analyzers.cases import context_of, rule
 from tests.analysis.analyzers.certificates import CA, NOW, OLD_CA, TIME, gateway, secret
+from tests.support.builders.analyzers import context_of, rule
 from tests.support.builders.pki import DAY, make_ca, make_crl
 from tests.support.builders.resources import kubernetes_gateway, resource, route_to
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.analysis.analyzers.meshd.certificates import unused_credentials
-from tests.analysis.analyzers.cases import assert_needs_all, codes, lines
+from tests.support.builders.analyzers import assert_needs_all, codes, lines
 from tests.support.builders.resources import document, kubernetes_gateway, resource
 
 

@@ -10,7 +10,7 @@ from meshd.analysis.analyzers.meshd.destination_rules import (
     overridden_destination_rules,
     unused_subsets,
 )
-from tests.analysis.analyzers.cases import assert_needs_all, lines, rule, service, virtual_service, workload
+from tests.support.builders.analyzers import assert_needs_all, lines, rule, service, virtual_service, workload
 from tests.support.builders.resources import document, gateway
 
 POLICY = "trafficPolicy: {loadBalancer: {simple: RANDOM}}"

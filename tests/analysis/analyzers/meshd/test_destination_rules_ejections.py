@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.analysis.analyzers.meshd.destination_rules import ineffective_outlier_detection
-from tests.analysis.analyzers.cases import lines, rule
+from tests.support.builders.analyzers import lines, rule
 from tests.support.builders.resources import resource
 
 

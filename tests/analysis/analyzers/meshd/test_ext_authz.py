@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.analysis.analyzers.meshd.ext_authz import conflicting_authorizers, missing_authorizers, missing_clusters
-from tests.analysis.analyzers.cases import lines, policy
+from tests.support.builders.analyzers import lines, policy
 from tests.support.builders.envoy import ADDED, global_limit, patch
 from tests.support.builders.envoy_filters import authorizer, envoy_filter, guard, inserted
 from tests.support.builders.resources import document, mesh_config

@@ -12,7 +12,7 @@ from meshd.analysis.analyzers.meshd.gateways import (
     shadowed_gateway_rules,
     taken_server_names,
 )
-from tests.analysis.analyzers.cases import assert_needs_all, codes, lines, pod, service, virtual_service
+from tests.support.builders.analyzers import assert_needs_all, codes, lines, pod, service, virtual_service
 from tests.support.builders.resources import document
 
 TO = "route: [{destination: {host: a}}]"

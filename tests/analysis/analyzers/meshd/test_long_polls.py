@@ -6,7 +6,7 @@ import pytest
 
 from meshd.analysis.analyzers.istio.annotations import invalid_annotations
 from meshd.analysis.analyzers.meshd.long_polls import unused_long_polls
-from tests.analysis.analyzers.cases import deployment, istio, namespace, pod, service, sorted_findings
+from tests.support.builders.analyzers import deployment, istio, namespace, pod, service, sorted_findings
 
 VALID = "annotations: {meshd.dev/long-polls: '/poll,/events'}"
 INVALID = "annotations: {meshd.dev/long-polls: poll}"

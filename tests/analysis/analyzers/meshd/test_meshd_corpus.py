@@ -9,7 +9,7 @@ from meshd.analysis.analyzers.context import AnalyzerContext
 from meshd.analysis.analyzers.registry import run
 from meshd.config.documents.source import read_entries
 from meshd.config.kinds.problems import Level
-from tests.analysis.analyzers.cases import MESHD_ANALYZERS
+from tests.support.builders.analyzers import MESHD_ANALYZERS
 from tests.support.builders.corpus import corpus_path, expectations
 from tests.support.builders.documents import LOADER, accepted_documents
 

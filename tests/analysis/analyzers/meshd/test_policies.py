@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.analysis.analyzers.meshd.policies import check_selectors, duplicate_peer_authentications
-from tests.analysis.analyzers.cases import assert_needs_all, lines, policy, rule, workload
+from tests.support.builders.analyzers import assert_needs_all, lines, policy, rule, workload
 from tests.support.builders.resources import document
 
 MATCH = "selector: {matchLabels: {app: a}}"

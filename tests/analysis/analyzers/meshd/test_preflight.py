@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.analysis.analyzers.meshd.preflight import refused_preflights
-from tests.analysis.analyzers.cases import findings, policy, service, virtual_service
+from tests.support.builders.analyzers import findings, policy, service, virtual_service
 from tests.support.builders.resources import http_gateway
 
 TOKEN = 'from: [{source: {requestPrincipals: ["*"]}}]'

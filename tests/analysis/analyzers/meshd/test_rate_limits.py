@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.analysis.analyzers.meshd.rate_limits import check_rate_limits
-from tests.analysis.analyzers.cases import codes, lines, policy, workload
+from tests.support.builders.analyzers import codes, lines, policy, workload
 from tests.support.builders.resources import document, resource
 
 BY_CLAIM = "{selector: {matchLabels: {app: a}}, limits: [{requests: 1, per: second, by: ['request.auth.claims[sub]']}]}"

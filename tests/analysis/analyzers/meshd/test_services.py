@@ -11,7 +11,7 @@ from meshd.analysis.analyzers.meshd.services import (
     shared_addresses,
     workload_port_mismatches,
 )
-from tests.analysis.analyzers.cases import codes, findings, lines, service, virtual_service
+from tests.support.builders.analyzers import codes, findings, lines, service, virtual_service
 from tests.support.builders.resources import document
 
 

@@ -12,7 +12,7 @@ from meshd.analysis.analyzers.meshd.gateways import (
 )
 from meshd.analysis.analyzers.meshd.services import shared_tcp_ports
 from meshd.config.kinds.problems import Level
-from tests.analysis.analyzers.cases import context_of, findings, service, virtual_service, workload
+from tests.support.builders.analyzers import context_of, findings, service, virtual_service, workload
 
 TCP = "{name: tcp, port: 5432}"
 TWO = (service("db", TCP), service("other", TCP))

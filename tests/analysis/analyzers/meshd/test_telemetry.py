@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.analysis.analyzers.meshd.telemetry import check_collectors
-from tests.analysis.analyzers.cases import lines
+from tests.support.builders.analyzers import lines
 from tests.support.builders.resources import document
 
 MESH = """

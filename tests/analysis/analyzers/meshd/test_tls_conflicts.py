@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.analysis.analyzers.meshd.tls import check_application_tls, check_double_tls, tls_conflicts
-from tests.analysis.analyzers.cases import codes, lines, policy, rule, service, workload
+from tests.support.builders.analyzers import codes, lines, policy, rule, service, workload
 from tests.support.builders.resources import dns_service, route_to
 
 SERVICE = service("a", "{name: http, port: 80}, {name: tcp, port: 9000, targetPort: 9001}", selector="app: a")

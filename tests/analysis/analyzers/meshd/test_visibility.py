@@ -6,7 +6,7 @@ import pytest
 
 from meshd.analysis.analyzers.meshd.services import services_without_endpoints
 from meshd.analysis.analyzers.meshd.visibility import check_wildcard_hosts, invisible_hosts
-from tests.analysis.analyzers.cases import assert_needs_all, lines, service, virtual_service, workload
+from tests.support.builders.analyzers import assert_needs_all, lines, service, virtual_service, workload
 from tests.support.builders.resources import gateway, resource
 
 PORT = "{name: http, port: 80}"

@@ -48,8 +48,6 @@ REQUESTS = [
     ("GET", "/v1/findings", {}, Role.VIEWER),
     ("GET", "/v1/registrations", {}, Role.VIEWER),
     ("POST", "/v1/configuration", {"proxy": "x"}, Role.VIEWER),
-    ("GET", "/v1/rollouts", {}, Role.VIEWER),
-    ("POST", "/v1/rollouts", {"action": "abort", "name": "x"}, Role.EDITOR),
     ("POST", "/v1/certificates/retry", {}, Role.EDITOR),
     ("POST", "/v1/forget", {"service": "x"}, Role.EDITOR),
     ("POST", "/v1/recall", {"id": "88875c58"}, Role.EDITOR),

@@ -24,7 +24,7 @@ from meshd.protocol.messages.proxy import ContainerPort, Registration
 from tests.control.health.incidents.simulation import START, host_of
 from tests.support.builders.control_parts import make_nodes
 from tests.support.builders.documents import documents
-from tests.support.builders.instances import activity_of, inventory_of
+from tests.support.builders.instances import activity_of, containers_of, inventory_of
 from tests.support.builders.resources import app_service
 
 DB = host_of("db")
@@ -48,7 +48,7 @@ class Cluster:
             self.nodes,
             self.reports,
             self.time,
-            containers=lambda: {"host": self.containers},
+            containers=containers_of(lambda: {"host": self.containers}),
             mesh=lambda: self.mesh,
             gone=lambda: self.gone,
         )

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.features.rollouts.analyzers.services import admission_findings, check_rollouts, without_control_plane
-from tests.analysis.analyzers.cases import codes
+from tests.support.builders.analyzers import codes
 from tests.support.builders.documents import documents
 from tests.support.builders.resources import app_service, resource, subsets, virtual_service
 

@@ -2,9 +2,9 @@
 
 import pytest
 
-from meshd.capture.docker.containers import COMPOSE_PROJECT, NAMESPACE, SERVICE
-from meshd.capture.docker.project import COMPOSE_DIRECTORY
 from meshd.errors import MeshdError
+from meshd.features.docker.capture.containers import COMPOSE_PROJECT, NAMESPACE, SERVICE
+from meshd.features.docker.capture.project import COMPOSE_DIRECTORY
 from meshd.features.rollouts.deploy.client import RolloutClient, Target, find_target, may_have_project, run_with_relay
 from meshd.protocol.messages.rollouts import ABORT
 from tests.support.fakes.deployments import Engine, FakeDocker, inspected, replica

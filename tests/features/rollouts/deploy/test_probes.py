@@ -8,7 +8,7 @@ import pytest
 import trio
 import typer
 
-from meshd.capture.docker.containers import ContainerWorkload, ServicePort
+from meshd.features.docker.capture.containers import ContainerWorkload, ServicePort
 from meshd.features.rollouts.deploy import script
 from meshd.features.rollouts.deploy.command import parse_probe
 from meshd.features.rollouts.deploy.docker import start_helper

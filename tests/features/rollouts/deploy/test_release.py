@@ -6,9 +6,9 @@ import pytest
 import trio
 
 from meshd.app.process.runtime import expected_error
-from meshd.capture.docker.containers import COMPOSE_DEPENDENCIES, COMPOSE_PROJECT, INJECT
-from meshd.capture.docker.project import COMPOSE_DIRECTORY
 from meshd.errors import MeshdError
+from meshd.features.docker.capture.containers import COMPOSE_DEPENDENCIES, COMPOSE_PROJECT, INJECT
+from meshd.features.docker.capture.project import COMPOSE_DIRECTORY
 from meshd.features.rollouts.deploy.project import FILE_LABELS
 from meshd.features.rollouts.deploy.release import Options
 from meshd.features.rollouts.deploy.stack import deploy

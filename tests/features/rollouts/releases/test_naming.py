@@ -6,9 +6,9 @@ import attrs
 import pytest
 import trio
 
-from meshd.capture.docker.containers import Container, registered_labels, workload_of
 from meshd.control.instances.builds import Build
 from meshd.control.instances.instance import Platform
+from meshd.features.docker.capture.containers import Container, registered_labels, workload_of
 from meshd.features.rollouts.releases.intent import Intent
 from meshd.features.rollouts.releases.naming import MAX_BUILDS, MAX_GONE_BUILDS, follow_builds
 from meshd.features.rollouts.releases.states import (

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.analysis.analyzers.meshd.routes.delegates import check_delegates
-from tests.analysis.analyzers.cases import assert_needs_all, lines
+from tests.support.builders.analyzers import assert_needs_all, lines
 from tests.support.builders.resources import document
 
 ROUTE = "route: [{destination: {host: a}}]"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.analysis.analyzers.meshd.routes.hosts import misspelt_hosts
-from tests.analysis.analyzers.cases import findings, lines, service, virtual_service
+from tests.support.builders.analyzers import findings, lines, service, virtual_service
 from tests.support.builders.resources import dns_service
 
 TO = "route: [{destination: {host: reviews}}]"

@@ -6,7 +6,7 @@ import pytest
 
 from meshd.analysis.analyzers.meshd.authz_values import check_policy_values
 from meshd.analysis.analyzers.meshd.routes.matches import impossible_http_route_matches, impossible_matches
-from tests.analysis.analyzers.cases import findings, policy, service, virtual_service
+from tests.support.builders.analyzers import findings, policy, service, virtual_service
 
 TO = "route: [{destination: {host: a}}]"
 

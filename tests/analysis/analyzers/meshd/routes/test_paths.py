@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.analysis.analyzers.meshd.routes.paths import check_route_paths
-from tests.analysis.analyzers.cases import codes, lines, virtual_service
+from tests.support.builders.analyzers import codes, lines, virtual_service
 
 TO_A = "route: [{destination: {host: a}}]"
 TO_B = "route: [{destination: {host: b}}]"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.analysis.analyzers.meshd.routes.settings import check_route_headers, check_route_shares, check_route_timing
-from tests.analysis.analyzers.cases import codes, lines, rule, virtual_service
+from tests.support.builders.analyzers import codes, lines, rule, virtual_service
 from tests.support.builders.resources import document
 
 TO = "route: [{destination: {host: a}}]"

@@ -13,7 +13,7 @@ from meshd.analysis.analyzers.meshd.routes.shadowing import (
 )
 from meshd.config.kinds.fields import StringMatch
 from meshd.config.kinds.networking.virtual_service import HTTPMatchRequest
-from tests.analysis.analyzers.cases import codes, lines, virtual_service
+from tests.support.builders.analyzers import codes, lines, virtual_service
 
 TO_A = "route: [{destination: {host: a}}]"
 TO_B = "route: [{destination: {host: b}}]"

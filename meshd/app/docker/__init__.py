@@ -1,6 +1,0 @@
-"""The programs of the mesh in Docker: the node agent, the proxy in a container, and the cleaner.
-
-* ``agent.py`` is ``meshd agent --docker``. It adds the watcher of ``capture/docker/`` to the node agent.
-* ``program.py``, ``network.py`` and ``names.py`` run in the proxy containers.
-* ``cleaner.py`` removes the rules of a project that is deleted while its agent is down.
-"""

@@ -1,0 +1,1 @@
+"""``meshd compose``, and ``meshd agent`` with its flags for containers."""
