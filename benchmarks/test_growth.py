@@ -9,10 +9,12 @@ import pytest
 
 from benchmarks.growth.rows import NOT_TIMED, ROWS, missing, subjects
 from benchmarks.growth.rules import Cost, Result, broken_rules
+from tests.support.features import needs_all_features
 from tests.support.system.paths import ROOT
 from tests.support.system.programs import needs_linux
 
 
+@needs_all_features
 def test_each_command_and_route_has_a_row_or_a_reason() -> None:
     assert missing() == []
     known = subjects()

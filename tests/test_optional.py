@@ -9,13 +9,13 @@ import sys
 import pytest
 
 from meshd import optional
-from meshd.features.nginx.model import syntax
 from meshd.policy.lua import check
 from meshd.protocol.snapshot import pcre
 from meshd.testing import respond
 from tests.support.builders.envoy import patch
 from tests.support.builders.envoy_filters import envoy_filter
 from tests.support.builders.tokens import basic
+from tests.support.features import needs_features
 from tests.support.mesh.nginx import SETTING, config_map, ingress, secret, serve
 from tools.requirements import OPTIONAL
 
@@ -47,6 +47,7 @@ def without_libraries(monkeypatch):
     clear_caches()
 
 
+@needs_features("nginx")
 @pytest.mark.fast_sample(1)
 @pytest.mark.parametrize("missing_in", ["proxy", "control plane"])
 @pytest.mark.parametrize(
@@ -55,6 +56,8 @@ def without_libraries(monkeypatch):
     ids=["script", "path", "condition", "map"],
 )
 async def test_only_the_feature_fails_closed(mesh, monkeypatch, caplog, document, package, missing_in):
+    from meshd.features.nginx.model import syntax
+
     if missing_in == "proxy":
         monkeypatch.setattr(check, "script_problem", lambda _: "")
         monkeypatch.setattr(syntax, "library_problem", lambda _: "")
@@ -65,6 +68,7 @@ async def test_only_the_feature_fails_closed(mesh, monkeypatch, caplog, document
     assert (await gateway.call("GET http://b.test/")).status == 200
 
 
+@needs_features("nginx")
 async def test_only_bcrypt_passwords_fail_closed(mesh):
     users = secret("users", {"auth": f"ann:{{PLAIN}}secret\nbob:$2y$04${'.' * 53}"})
     gateway = await serve(mesh, ingress({"auth-type": "basic", "auth-secret": "users"}), users)

@@ -1,1 +1,1 @@
-"""The long-running programs: control plane, sidecar, gateway, node agent and demo. Only this package connects the parts."""
+"""The long-running programs: control plane, sidecar, gateway and node agent. Only this package connects the parts."""

@@ -100,6 +100,8 @@ FEATURES: Final[Mapping[str, Feature]] = {
             "control": "control:open_rollouts",
             "labelled_rollout": "kinds:labelled_rollout",
             "without_control_plane": "analyzers.services:without_control_plane",
+            "version_cookie": "browsers:version_cookie",
+            "browser_routes": "browsers:with_browser_routes",
             "record": "releases.record:Record",
             "relay": "deploy.relay:main",
         },

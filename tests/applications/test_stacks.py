@@ -11,11 +11,10 @@ from pathlib import Path
 
 import pytest
 
-from meshd.features.docker.compose.override import make_override
-from meshd.features.docker.compose.project import read_project
 from meshd.protocol.messages.docker import REPORT_INTERVAL
 from tests.applications.project import IMAGE
 from tests.applications.topologies import STACKS
+from tests.support.features import needs_features
 from tests.support.servers import docker
 from tests.support.system.pages import example
 from tests.support.system.paths import DOCS
@@ -118,12 +117,16 @@ def test_the_visits_have_the_same_results_without_the_label(engine, stack):
         engine.run(call_of_outsider(stack))
 
 
+@needs_features("docker")
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "name", [pytest.param(each.name, marks=() if each.name == "wordpress" else pytest.mark.long) for each in STACKS]
 )
 @pytest.mark.parametrize("program", ["docker-compose", docker.UNPACKED / "debian-compose"], ids=["new", "old"])
 def test_each_output_of_compose_gives_the_same_override(program, name, tmp_path):
+    from meshd.features.docker.compose.override import make_override
+    from meshd.features.docker.compose.project import read_project
+
     if not shutil.which(program):
         pytest.skip(f"needs {program}")
     file = tmp_path / "compose.meshd.yaml"

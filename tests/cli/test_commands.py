@@ -15,6 +15,7 @@ from typer.testing import CliRunner
 from meshd.cli.classes import first_sentence
 from meshd.cli.commands import ALIASES, COMMANDS, GROUPS, build_application
 from meshd.cli.options.sections import COMMON, OTHER, SECTIONS
+from tests.support.features import needs_all_features
 from tests.support.system.programs import run_command
 from tools.reference.cli import command_tree, overview
 
@@ -71,6 +72,7 @@ def test_all_commands_use_the_same_flags() -> None:
         assert not names & {"--filename", "--format", "--json", "--server-url"}, path
 
 
+@needs_all_features
 def test_long_commands_group_their_options(capsys: pytest.CaptureFixture[str]) -> None:
     flags = [(path.strip(), max(option.opts, key=len)) for path, option in options(command_tree())]
     assert {path for path, count in Counter(path for path, _ in flags).items() if count >= 15} == SECTIONS.keys()
@@ -81,6 +83,7 @@ def test_long_commands_group_their_options(capsys: pytest.CaptureFixture[str]) -
         assert sorted(listed) == sorted(flag for path, flag in flags if path == command), "add the flag to SECTIONS"
 
 
+@needs_all_features
 def test_without_arguments_there_are_five_commands() -> None:
     result = runner.invoke(build_application(()), [])
     assert result.exit_code == 2

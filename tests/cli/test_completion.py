@@ -14,6 +14,7 @@ from meshd.cli import completion
 from meshd.cli.commands import ALIASES, COMMANDS
 from meshd.cli.completion import SCRIPTS, completions
 from meshd.protocol.messages.operator import ObjectRow, ObjectsResponse
+from tests.support.features import needs_features
 from tests.support.system.programs import run_command
 
 
@@ -61,6 +62,7 @@ def test_names_of_proxies(monkeypatch: pytest.MonkeyPatch) -> None:
     assert names("proxy-config", "routes", "web.default", "") == []
 
 
+@needs_features("rollouts")
 @pytest.mark.parametrize(
     "command", ["forget", "describe", "publish", "rollout status", "rollout abort", "propose policies"]
 )

@@ -15,6 +15,7 @@ import typer
 import yaml
 
 from meshd.cli.commands import build_application
+from tests.support.features import needs_features
 from tests.support.system.paths import EXAMPLES
 from tests.support.system.programs import run_command
 
@@ -43,6 +44,7 @@ def of_compose() -> Iterator[tuple[str, list[str]]]:
                 yield name, service["command"]
 
 
+@needs_features("docker")
 @pytest.mark.fast_sample(3)
 @pytest.mark.parametrize(("where", "arguments"), [*of_nomad(), *of_compose()])
 def test_flags_exist(where: str, arguments: list[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -18,6 +18,7 @@ from meshd.control.kubernetes.injection.pod import Sidecar, inject
 from meshd.errors import StartError
 from meshd.protocol.messages.scraping import SECURE_PORT
 from tests.support.builders.resources import resource
+from tests.support.features import needs_all_features
 from tests.support.mesh.control import LOCAL_SECRET
 from tests.support.mesh.control_client import REGISTRATION, Client, identity_of, start_control
 from tests.support.system.http import application, fetch, get, text_or_status
@@ -41,6 +42,7 @@ verify-install x:authz x:check-inject x:config x:describe x:envoy-stats x:inject
 x:proxy-status x:version x:wait x:workload"""
 
 
+@needs_all_features
 def test_each_command_runs_or_names_its_replacement():
     hints = []
     for command in ISTIOCTL.split():

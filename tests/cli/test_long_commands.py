@@ -16,9 +16,9 @@ from meshd.cli.clients import runner as clients
 from meshd.cli.commands import build_application
 from meshd.cli.top import screen
 from meshd.errors import StartError
-from meshd.features.rollouts.cli.command import wait_for_verdict
 from meshd.testing.cases import runner
 from meshd.testing.cases.results import SuiteResult
+from tests.support.features import needs_features
 
 
 @pytest.fixture(autouse=True)
@@ -33,7 +33,10 @@ def unreachable(*_arguments):
     raise StartError("the control plane does not respond")
 
 
+@needs_features("rollouts")
 def test_waiting_for_a_rollout():
+    from meshd.features.rollouts.cli.command import wait_for_verdict
+
     with pytest.raises(StartError):
         wait_for_verdict(unreachable, None, 1.0)
     assert gc.isenabled()

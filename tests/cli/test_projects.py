@@ -12,7 +12,7 @@ import typer
 from meshd.app.paths import DEMO_LINK
 from meshd.cli.commands import build_application
 from meshd.control import discovery
-from meshd.features.up.project import mark_project
+from tests.support.features import needs_features
 from tests.support.system.forked_commands import Forked
 from tests.support.system.programs import (
     FREE_PORTS,
@@ -106,6 +106,8 @@ def run_in(directory, home, *arguments):
 @pytest.fixture(scope="module")
 def machine(tmp_path_factory):
     """A user's home with a default state directory, and a project whose mesh has ended."""
+    from meshd.features.up.project import mark_project
+
     home, project = tmp_path_factory.mktemp("home"), tmp_path_factory.mktemp("project")
     with running_control(home):
         assert finished(home, "backup", str(project / "backup.tar.gz"))[0] == 0
@@ -138,6 +140,7 @@ def other_mesh(machine):
         yield server
 
 
+@needs_features("up")
 @pytest.mark.parametrize("command", FINDS_A_MESH)
 def test_no_command_uses_another_mesh(command, machine, other_mesh):
     home, project = machine
@@ -150,7 +153,10 @@ def test_no_command_uses_another_mesh(command, machine, other_mesh):
     assert content_of(home / ".local") == before
 
 
+@needs_features("up")
 def test_the_flag_of_the_error_selects_the_other_mesh(tmp_path: Path):
+    from meshd.features.up.project import mark_project
+
     project = tmp_path / "shop"
     project.mkdir()
     mark_project(project, environment(tmp_path))

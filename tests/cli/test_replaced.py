@@ -10,11 +10,10 @@ from meshd.cli.config.client import open_editor
 from meshd.cli.prometheus.setup import CREDENTIAL_FILE, RULES_FILE, Access, write_files
 from meshd.cli.test import _write_junit
 from meshd.errors import StartError
-from meshd.features.up.demo.launcher import _directory
-from meshd.features.up.demo.plan import DemoSettings
 from meshd.net.address import Address
 from meshd.testing.cases.results import junit_xml
 from tests.support.builders.tls import issue
+from tests.support.features import needs_features
 from tests.support.system.programs import finished_forked
 
 OWN = "# an afternoon of work\n"
@@ -59,7 +58,11 @@ def test_a_foreign_file_stays_without_a_copy(tmp_path, monkeypatch, name):
     assert (tmp_path / name).read_text() == OWN
 
 
+@needs_features("up")
 def test_the_demo_keeps_only_what_the_user_has_written(copies):
+    from meshd.features.up.demo.launcher import _directory
+    from meshd.features.up.demo.plan import DemoSettings
+
     with _directory(DemoSettings()) as directory:
         (directory / "store/tried.yaml").write_bytes((directory / "try/reviews-v3.yaml").read_bytes())
         (directory / "logs/web.log").write_text("a line")

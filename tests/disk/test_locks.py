@@ -22,8 +22,7 @@ from meshd.control.replicas.agreement import SingleControlPlane
 from meshd.control.replicas.lock import is_copy_locked, lock_copy
 from meshd.disk.locks import LockError, open_locked
 from meshd.errors import ConfigError, StartError
-from meshd.features.up import launcher
-from meshd.features.up.plan import UpSettings
+from tests.support.features import needs_features
 
 CAUSE = "the file system does not provide file locks"
 
@@ -67,6 +66,9 @@ def start_proxy(state):
 
 
 def start_up(state):
+    from meshd.features.up import launcher
+    from meshd.features.up.plan import UpSettings
+
     launcher.run(UpSettings())
 
 
@@ -106,6 +108,7 @@ def test_a_file_is_locked_with_write_access_as_nfs_requires(state):
     os.close(descriptor)
 
 
+@needs_features("up")
 @pytest.mark.parametrize(
     "use", [start_control_plane, start_proxy, start_up, restore, change_roots, count_quota, lock_copy, is_copy_locked]
 )
@@ -128,6 +131,7 @@ async def test_notifications_are_not_stored_without_locks(state, no_locks, caplo
     assert CAUSE in caplog.records[0].error
 
 
+@needs_features("up")
 @pytest.mark.parametrize(
     ("use", "name", "problem"),
     [

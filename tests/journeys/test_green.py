@@ -16,10 +16,10 @@ import yaml
 from meshd.analysis.analyzers.delayed import GRACE_PERIOD
 from meshd.config.documents.offline import load
 from meshd.config.kinds.problems import Level
-from meshd.features.up.demo import plan
 from meshd.testing import Action, Mesh, Received, respond
 from tests.support.builders.pki import make_ca
 from tests.support.builders.resources import ingress_policy, ingress_routes, manifest
+from tests.support.features import needs_features
 from tests.support.findings import gateway, problems, read_files, sidecar
 from tests.support.mesh.rollouts import RolloutControl
 from tests.support.system.pages import example
@@ -214,10 +214,13 @@ HELLO = [*(sidecar("hello", labels=(("version", each),)) for each in ("v1", "v2"
 
 
 def bookinfo_members():
+    from meshd.features.up.demo import plan
+
     versions = [sidecar(name, 9080, labels=(("version", version),)) for name, version in plan.VERSIONS]
     return [*versions, gateway()]
 
 
+@needs_features("up")
 @pytest.mark.slow
 @pytest.mark.undisturbed(reason="no mesh runs")
 def test_the_examples_are_green() -> None:

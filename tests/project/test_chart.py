@@ -14,9 +14,7 @@ from meshd import __version__
 from meshd.config.kinds.containers import DEFAULT_RESOURCES, GATEWAY_RESOURCES, parse_resources, requests_above_limit
 from meshd.control.kubernetes.injection.pod import Sidecar, inject
 from meshd.control.sources.kubernetes.cache import CHART_ANNOTATION, CHART_REMOVAL_DELAY
-from meshd.features.mixer.migration.converter import Text
-from meshd.features.mixer.migration.operator.resources import CONTROL_RESOURCES
-from meshd.features.mixer.migration.operator.values import convert_to_values
+from tests.support.features import needs_features
 from tests.support.servers.node import blocks
 from tests.support.system.paths import DOCS
 from tests.support.system.programs import run_command
@@ -43,7 +41,11 @@ def test_the_plain_manifests_are_those_of_the_chart(capsys: pytest.CaptureFixtur
     assert capsys.readouterr().out == PLAIN.read_text(encoding="utf-8"), "python -m tools.chart > deploy/meshd.yaml"
 
 
+@needs_features("mixer")
 def test_the_chart_accepts_a_converted_istio_operator() -> None:
+    from meshd.features.mixer.migration.converter import Text
+    from meshd.features.mixer.migration.operator.values import convert_to_values
+
     service = {"loadBalancerSourceRanges": ["10.0.0.0/8"], "ports": [{"name": "tls", "port": 443, "nodePort": 30443}]}
     networks = {"east": {"endpoints": [{"fromCidr": "10.1.0.0/16"}], "gateways": [{"address": "10.0.0.1", "port": 1}]}}
     spec = {
@@ -60,7 +62,11 @@ def test_the_chart_accepts_a_converted_istio_operator() -> None:
     assert yaml.safe_load(found["ConfigMap", "istio"]["data"]["meshNetworks"]) == {"networks": networks}
 
 
+@needs_features("mixer")
 def test_converted_gateways_do_not_get_the_resources_of_sidecars() -> None:
+    from meshd.features.mixer.migration.converter import Text
+    from meshd.features.mixer.migration.operator.values import convert_to_values
+
     small = {"requests": {"cpu": "10m", "memory": "40Mi"}, "limits": {"cpu": "100m", "memory": "128Mi"}}
     gateways = [{"name": "istio-ingressgateway"}, {"name": "partners", "k8s": {"resources": {"limits": {"cpu": "4"}}}}]
     spec = {"components": {"ingressGateways": gateways}, "values": {"global": {"proxy": {"resources": small}}}}
@@ -72,6 +78,7 @@ def test_converted_gateways_do_not_get_the_resources_of_sidecars() -> None:
         assert proxy["resources"] == {**GATEWAY_RESOURCES, "limits": {"cpu": cpus, "memory": "1Gi"}}
 
 
+@needs_features("mixer")
 @pytest.mark.parametrize(
     "resources",
     [
@@ -81,6 +88,9 @@ def test_converted_gateways_do_not_get_the_resources_of_sidecars() -> None:
     ],
 )
 def test_no_default_puts_a_converted_request_above_its_limit(resources) -> None:
+    from meshd.features.mixer.migration.converter import Text
+    from meshd.features.mixer.migration.operator.values import convert_to_values
+
     own = {"resources": resources}
     spec = {"values": {"pilot": own, "global": {"proxy": own}, "gateways": {"istio-ingressgateway": own}}}
     (values,) = convert_to_values([Text("a.yaml", yaml.safe_dump({"kind": "IstioOperator", "spec": spec}))]).documents
@@ -96,7 +106,10 @@ def test_no_default_puts_a_converted_request_above_its_limit(resources) -> None:
             assert all(result[group][name] == amount for name, amount in quantities.items() if amount)
 
 
+@needs_features("mixer")
 def test_the_converter_knows_the_resources_of_the_control_plane() -> None:
+    from meshd.features.mixer.migration.operator.resources import CONTROL_RESOURCES
+
     resources = yaml.safe_load((chart.CHART / "values.yaml").read_text())["control"]["resources"]
     assert {"limits": {}} | resources == CONTROL_RESOURCES
 

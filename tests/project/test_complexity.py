@@ -7,6 +7,7 @@ from pathlib import Path
 
 import lizard
 
+from tests.support.features import needs_all_features
 from tests.support.system.paths import ROOT
 
 MAX_COMPLEXITY = 20
@@ -25,6 +26,7 @@ def complex_functions(source):
                 yield from (each.name for each in functions if each.cyclomatic_complexity > MAX_COMPLEXITY)
 
 
+@needs_all_features
 def test_no_new_function_is_complex():
     found = Counter(
         f"{path.relative_to(ROOT)} {name}"

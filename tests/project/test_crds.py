@@ -27,6 +27,7 @@ from meshd.control.kubernetes.definitions.renewal import PATH, renew_definitions
 from meshd.control.kubernetes.definitions.resources import DEFINED_KINDS, SHAPES, definition, is_of_meshd, name_of
 from meshd.control.kubernetes.definitions.schema import OPEN_OBJECT
 from tests.support.builders.corpus import corpus_cache, corpus_path
+from tests.support.features import needs_all_features
 from tests.support.servers.kubernetes import Cluster, kubernetes, needs_kubernetes
 from tests.support.system.pages import USER_PAGES, yaml_blocks
 from tests.support.system.paths import ROOT
@@ -134,6 +135,7 @@ def stricter_parts(ours: dict[str, Any], theirs: dict[str, Any], path: str = "sp
         yield from stricter_parts(ours[name], theirs[name], f"{path}[]")
 
 
+@needs_all_features
 def test_the_files_are_current() -> None:
     found = {path.name: path.read_text(encoding="utf-8") for path in DIRECTORY.iterdir()}
     assert found == files(), "run python -m tools.crds"

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.features import needs_all_features
 from tools.mutant_rules import CAUGHT, NO_TESTS, SURVIVED, TIMEOUT, judge, may_be_load, select_entries, select_modules
 
 ROOT = Path(__file__).parents[2]
@@ -23,11 +24,13 @@ def mutated_modules() -> dict[str, set[str]]:
     }
 
 
+@needs_all_features
 def test_the_paths_exist():
     patterns = [*MUTMUT["only_mutate"], *MUTMUT["also_copy"], *LISTS["tests"]["paths"]]
     assert [pattern for pattern in patterns if not any(ROOT.glob(pattern))] == []
 
 
+@needs_all_features
 def test_the_selected_functions_exist():
     selected = [(path, name) for path, names in LISTS["only_functions"].items() for name in names.split()]
     assert [(path, name) for path, name in selected if name not in mutated_modules().get(path, ())] == []
@@ -39,6 +42,7 @@ def is_mutated(function: str) -> bool:
     return any(set(parts[end:]) <= mutated_modules().get("/".join(parts[:end]) + ".py", set()) for end in (-1, -2))
 
 
+@needs_all_features
 def test_the_functions_of_harmless_mutants_exist():
     functions = {line.partition(":")[0] for group in LISTS["harmless"] for line in group["mutants"].splitlines()}
     assert sorted(function for function in functions if not is_mutated(function)) == []

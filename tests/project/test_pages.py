@@ -10,16 +10,18 @@ from pathlib import Path
 import pytest
 
 from meshd import __version__
+from tests.support.features import needs_all_features
 from tests.support.system.pages import PAGES, USER_PAGES
 from tests.support.system.paths import ROOT
-from tools.reference.__main__ import FOLDERS, REFERENCE, pages
 
+REFERENCE = ROOT / "docs/reference"
 MODULE = re.compile(r"`((?:meshd/)?[a-z_0-9]+(?:/[a-z_0-9]+)*/(?:[a-z_0-9]+\.py)?|[a-z_0-9]+\.py)`")
 LINK = re.compile(r"\]\((?!https?:|#)([^)#]+)(?:#[^)]*)?\)")
 SECTION = re.compile(r"\]\((?!https?:)([^)#]*)#([^)]+)\)")
 DEVELOPER_PAGES = frozenset((ROOT / "docs" / "develop").glob("*.md"))
 
 
+@needs_all_features
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 def test_what_pages_name_exists(page: Path) -> None:
     text = page.read_text(encoding="utf-8")
@@ -81,7 +83,10 @@ def sections(page: Path) -> set[str]:
     return anchors
 
 
+@needs_all_features
 def test_generated_references_are_current() -> None:
+    from tools.reference.__main__ import FOLDERS, pages
+
     texts = pages()
     files = {str(path.relative_to(REFERENCE)) for folder in FOLDERS for path in (REFERENCE / folder).iterdir()}
     assert files <= texts.keys(), "run `make docs-reference`"

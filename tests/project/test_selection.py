@@ -8,6 +8,7 @@ from itertools import chain, pairwise, product
 import attrs
 import pytest
 
+from tests.support.features import needs_all_features
 from tests.support.seeds import parse_seeds
 from tests.support.selection import Lists
 from tests.support.slices import PERIOD, choose_cases, parse_durations
@@ -44,6 +45,7 @@ MAX_SHARE_SECONDS = 1200
 """Of the recorded durations in one slice. Four workers on two cores need about six minutes for it."""
 
 
+@needs_all_features
 def test_the_entries_name_existing_tests():
     for entry in chain(*attrs.astuple(Lists.read(ROOT))):
         path, _, test = entry.partition("::")
@@ -53,6 +55,7 @@ def test_the_entries_name_existing_tests():
             assert f"def {function}(" in (ROOT / path).read_text("utf-8"), f"correct {entry} in tests/selection.toml"
 
 
+@needs_all_features
 def test_the_durations_name_existing_modules():
     missing = [module for module in DURATIONS if not (ROOT / module).exists()]
     assert not missing, "rename or remove these modules in tests/durations.txt"

@@ -15,8 +15,6 @@ from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.errors import ConnectionLost
-from meshd.features.docker.capture.messages import ContainerState, Peer
-from meshd.features.docker.programs.network import ContainerNetwork
 from meshd.net.address import Address, is_loopback
 from meshd.net.memory import MemoryNetwork
 from meshd.net.reuse.connection import MAX_DISCARDED_SIZE
@@ -38,6 +36,7 @@ from tests.support.builders.pki import make_crl
 from tests.support.builders.resources import joined, mesh_config, resource
 from tests.support.builders.tls import CA, OTHER_CA, IdentityHolder, issue
 from tests.support.fakes.connections import LOOPBACK, both, open_sockets, receive_all, receive_exactly, until
+from tests.support.features import needs_features
 from tests.support.mesh.engine import EPOCH, RunningProxy
 from tests.support.system.programs import needs_linux
 
@@ -468,7 +467,11 @@ async def test_no_reuse_through_an_east_west_gateway(sidecars, fields, autojump_
     assert await sidecars.count_connections() == 0
 
 
+@needs_features("docker")
 async def test_docker_decides_again_after_a_container_has_changed(sidecars, nursery, autojump_clock):
+    from meshd.features.docker.capture.messages import ContainerState, Peer
+    from meshd.features.docker.programs.network import ContainerNetwork
+
     await sidecars.finish(*await sidecars.open(), *await sidecars.open())
     running = await sidecars.open(b"query")
     network = ContainerNetwork(None, nursery, lambda: sidecars.proxies["web"].engine.config)

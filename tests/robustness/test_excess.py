@@ -11,8 +11,6 @@ import pytest
 
 from meshd.app.workers.limits import NOTE_TABLE_SIZE, SharedNotes, WorkerPosition
 from meshd.control.registry.proxies import TooManyNodes
-from meshd.features.nginx.filters.client import MAX_ADDRESSES
-from meshd.features.nginx.model.hosts import MAX_ENDING_SIZE
 from meshd.policy.context import FilterContext
 from meshd.policy.limits.leases.client import open_lease_client
 from meshd.policy.limits.quota import CompiledQuota
@@ -22,6 +20,7 @@ from meshd.request.filter_state import OneProcess
 from meshd.telemetry.metrics.prometheus import Registry
 from tests.support.builders.exchanges import exchange_at
 from tests.support.builders.resources import resource
+from tests.support.features import needs_features
 from tests.support.mesh.filters import LIMIT, limiter
 from tests.support.mesh.nginx import config_map, ingress, serve
 
@@ -40,7 +39,10 @@ def evictions(registry):
     return sum(each.value for each in registry._families["meshd_limit_evictions_total"]._children.values())
 
 
+@needs_features("nginx")
 async def test_a_client_behind_too_many_proxies_does_not_get_the_address_of_one(mesh):
+    from meshd.features.nginx.filters.client import MAX_ADDRESSES
+
     client = mesh.outsider()
     settings = {"use-forwarded-headers": "true", "proxy-real-ip-cidr": f"10.0.0.0/8,{client.ip}"}
     gateway = await serve(mesh, config_map(settings), ingress({"whitelist-source-range": "10.0.0.0/8"}))
@@ -54,8 +56,12 @@ async def test_a_client_behind_too_many_proxies_does_not_get_the_address_of_one(
         assert answer.status == status
 
 
-@pytest.mark.parametrize(("size", "status"), [(MAX_ENDING_SIZE - 1, 404), (MAX_ENDING_SIZE + 1, 403)])
-async def test_a_long_path_opens_no_way_around_a_prefix_location(mesh, size, status):
+@needs_features("nginx")
+@pytest.mark.parametrize(("excess", "status"), [(-1, 404), (1, 403)])
+async def test_a_long_path_opens_no_way_around_a_prefix_location(mesh, excess, status):
+    from meshd.features.nginx.model.hosts import MAX_ENDING_SIZE
+
+    size = MAX_ENDING_SIZE + excess
     snippet = {"server-snippet": "location ^~ /admin/ { return 404; }"}
     gateway = await serve(mesh, ingress(snippet, "/", "~/admin/" + "a" * size))
     assert (await gateway.call(f"GET http://a.test/admin/{'a' * (size - 1)}b")).status == status

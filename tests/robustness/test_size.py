@@ -33,6 +33,7 @@ from tests.support.builders.documents import documents
 from tests.support.builders.large_mesh import SCOPES
 from tests.support.builders.many import CASES
 from tests.support.counting import counting_lines
+from tests.support.features import needs_all_features
 from tests.support.mesh.engine import RunningProxy
 
 COUNT = 24
@@ -62,6 +63,7 @@ async def lines_of_a_start(nursery, name, count):
     return lines
 
 
+@needs_all_features
 def test_each_kind_with_an_effect_has_a_mesh():
     kinds = {each.name for each in (*KINDS, *(each for each in FOREIGN_KINDS if each.effect))}
     repeated = {kind for case in CASES.values() for kind in re.findall(r"kind: (\w+), metadata", case.each)}

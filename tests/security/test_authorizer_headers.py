@@ -7,6 +7,7 @@ import pytest
 from meshd.policy.ext_authz.headers import MAX_SEPARATORS, reserved_spellings
 from tests.support.builders.resources import http_gateway, mesh_config, resource
 from tests.support.fakes.backends import answer
+from tests.support.features import needs_features
 from tests.support.mesh.nginx import SETTING, config_map, ingress
 from tests.support.mesh.proxies import GATEWAY, logged_reasons, start_proxy
 
@@ -96,6 +97,7 @@ def test_a_long_name_has_few_spellings():
     assert [len(reserved_spellings([name])) for name in names] == [128, 2]
 
 
+@needs_features("nginx")
 @pytest.mark.parametrize("path", ["/", "/public"])
 async def test_auth_response_headers_of_ingress_nginx(nursery, autojump_clock, path):
     annotations = {"auth-url": "http://login.default.svc.cluster.local/", "auth-response-headers": "X-User"}

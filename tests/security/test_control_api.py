@@ -25,6 +25,7 @@ from meshd.testing.processes import API
 from tests.support.builders.pki import load_ca, make_ca, make_crl
 from tests.support.builders.tls import der, issue
 from tests.support.fakes.process import memory_dependencies
+from tests.support.features import needs_all_features
 from tests.support.mesh.control_client import REGISTRATION, Client, identity_of, start_control
 from tests.support.system.paths import DOCS
 
@@ -68,6 +69,7 @@ def documented_permissions() -> dict[str, str]:
     return {request: row[-1] for row in rows for request in re.findall(r"`([^`]+)`", row[0])}
 
 
+@needs_all_features
 async def test_each_request_needs_its_documented_permission(mesh: Mesh) -> None:
     for name in ("a", "b"):
         await mesh.apply(RESOURCE.replace("name: a", f"name: {name}"))
@@ -102,6 +104,7 @@ async def test_each_request_needs_its_documented_permission(mesh: Mesh) -> None:
         assert await refusals(caller, list(permissions)) == expected, caller
 
 
+@needs_all_features
 async def test_each_route_has_a_row(mesh: Mesh) -> None:
     await mesh.settled()
     context = mesh.control.components.api_context

@@ -13,7 +13,7 @@ import trio.testing
 from meshd.app.control.local import SOCKET, serve_owner
 from meshd.app.process.reload import serve_reloads, socket_name
 from meshd.app.process.runtime import open_dependencies
-from meshd.features.docker.programs import proxy as program
+from tests.support.features import needs_features
 from tests.support.system.programs import eventually, needs_linux
 
 
@@ -36,8 +36,11 @@ async def test_who_may_reload(nursery, is_root):
         assert bool(await stream.receive_some()) == reload.called == is_root
 
 
+@needs_features("docker")
 @needs_linux
 async def test_an_application_cannot_act_as_the_agent_of_its_sidecar(autojump_clock, monkeypatch, is_root):
+    from meshd.features.docker.programs import proxy as program
+
     monkeypatch.setattr(program, "receive_sockets", receive := AsyncMock())
     with socket.socket(socket.AF_UNIX) as listener, trio.move_on_after(program.RECONNECT_INTERVAL / 2):
         listener.bind("")

@@ -19,7 +19,6 @@ from meshd.config.model.mesh import Mesh
 from meshd.control.registry.status import scope_of
 from meshd.control.sources.sidecars import workloads
 from meshd.errors import ConnectionLost
-from meshd.features.docker.programs.proxy import policies_of
 from meshd.net.address import Address
 from meshd.protocol.messages.docker import ALL_PERMISSIVE, BEHIND_PASSWORD
 from meshd.protocol.messages.proxy import Registration
@@ -29,6 +28,7 @@ from meshd.proxy.downstream.plaintext import PlaintextClients
 from meshd.request.exchange import ConnectionInfo
 from tests.support.builders.documents import documents
 from tests.support.builders.resources import app_policy, resource
+from tests.support.features import needs_features
 from tests.support.mesh.proxies import CLIENT, CLOSED, HOST, SIDECAR, UNDECLARED, start_proxy
 
 UPSTREAM = attrs.evolve(SIDECAR, has_upstream=True)
@@ -180,7 +180,10 @@ def test_explain_and_describe_know_the_rule(text, is_open):
     ) is not is_open
 
 
+@needs_features("docker")
 def test_the_sidecar_of_a_container_tells_its_agent_which_ports_are_closed():
+    from meshd.features.docker.programs.proxy import policies_of
+
     mesh = Mesh.of(documents(port_mode(22, "PERMISSIVE")))
     policies = policies_of(compile_snapshot(mesh, CONTAINER))
     assert [policies.is_local_only(port) for port in (9080, 8443, 22)] == [True, True, False]

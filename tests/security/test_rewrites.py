@@ -27,6 +27,7 @@ from tests.support.builders.resources import (
 from tests.support.builders.scopes import HASH, to
 from tests.support.builders.tokens import basic
 from tests.support.fakes.backends import FakeUpstream, answer
+from tests.support.features import needs_features
 from tests.support.mesh.nginx import ingress
 from tests.support.mesh.proxies import CLIENT, GATEWAY, HOST, UNDECLARED, start_proxy
 
@@ -107,6 +108,7 @@ async def proxy(nursery, autojump_clock, tmp_path):
     return proxy
 
 
+@needs_features("nginx")
 @pytest.mark.parametrize(
     ("protection", "rewrite"),
     [(each, rewrite) for each in PROTECTIONS for rewrite in REWRITES]
@@ -177,6 +179,7 @@ async def test_a_mirror_gets_only_allowed_requests(proxy, protection):
     assert [each.target for each in proxy.login.requests] == [b"/a"]
 
 
+@needs_features("rollouts")
 @pytest.mark.parametrize("protection", PROTECTIONS)
 async def test_both_versions_of_a_rollout_are_protected(nursery, proxy, protection):
     text = REWRITES["route"] + PROTECTIONS[protection](to("paths: [/a]")) + resource("Rollout", "web", "{}")

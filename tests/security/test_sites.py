@@ -35,6 +35,7 @@ from tests.support.builders.scopes import HASH, USERS, to
 from tests.support.builders.sites import Store
 from tests.support.builders.tokens import basic
 from tests.support.fakes.backends import FakeClient
+from tests.support.features import needs_features
 from tests.support.mesh.nginx import SETTING, ingress
 from tests.support.mesh.proxies import CLIENT, GATEWAY, HOST, SERVICES, logged_reasons, start_proxy
 
@@ -81,6 +82,7 @@ def seen_from(proxy, address, nursery):
     return attrs.evolve(proxy, client=FakeClient(proxy.running.network.network.machine(address), nursery))
 
 
+@needs_features("nginx")
 @pytest.mark.parametrize(("text", "host"), LOCAL_SITES.values(), ids=LOCAL_SITES)
 async def test_a_local_site_responds_only_to_its_machine(nursery, autojump_clock, text, host):
     proxy = await start_proxy(nursery, text, GATEWAY)

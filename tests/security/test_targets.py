@@ -17,6 +17,7 @@ from meshd.config.yaml.loader import Loader
 from tests.support.builders.documents import documents
 from tests.support.builders.resources import http_gateway, resource, route_to
 from tests.support.builders.scopes import USERS
+from tests.support.features import needs_features
 from tests.support.mesh.nginx import SETTING, ingress
 from tests.support.mesh.proxies import CLOSED, GATEWAY, SERVICES, SIDECAR, start_proxy
 
@@ -175,6 +176,7 @@ async def test_a_port_of_a_service(nursery, autojump_clock, section, status):
     assert await proxy.status() == status
 
 
+@needs_features("nginx")
 async def test_an_ingress(nursery, autojump_clock):
     text = SETTING + ingress(host="i.test") + policy("group: networking.k8s.io, kind: Ingress, name: web")
     proxy = await start(nursery, text)

@@ -28,6 +28,7 @@ FEATURE_PARTS = {
     "rollouts": "app",
     "rollouts.control": "app.control",
     "rollouts.kinds": "config.extensions",
+    "rollouts.browsers": "config.compiler",
     "rollouts.releases": "control",
     "rollouts.api": "control",
     "rollouts.kubernetes": "control",
@@ -65,3 +66,7 @@ def needs_features(*names):
     """The mark for a test outside the folders of these features."""
     missing = [name for name in names if name not in FEATURES]
     return pytest.mark.skipif(bool(missing), reason=f"needs the feature {', '.join(missing)}")
+
+
+needs_all_features = needs_features(*(name for name in FEATURE_PARTS if "." not in name))
+"""For a test that compares the whole product with the manual or with a list."""

@@ -24,8 +24,8 @@ from meshd.config.compiler.http import ConnectionSettings, with_grpc_web
 from meshd.config.compiler.inbound import InboundPolicies, SnapshotPart
 from meshd.config.compiler.localhost import local_hosts
 from meshd.config.compiler.nginx import compile_backends, password_secrets, subrequest_clusters, with_server_settings
-from meshd.config.compiler.routes.browsers import VersionCookie, with_browser_routes
 from meshd.config.compiler.routes.matches import catches_all
+from meshd.config.compiler.routes.split import VersionCookie
 from meshd.config.compiler.routes.tcp import connection_match, tcp_route, tls_routes
 from meshd.config.compiler.servers import GatewayServerOnPort, merge_servers, servers_of
 from meshd.config.compiler.tls import downstream_tls, with_revocation_lists
@@ -38,6 +38,7 @@ from meshd.config.model.gateway_api.annotations import BACKEND_CERTIFICATE
 from meshd.config.model.hosts import NameIndex, covers, is_ip, specificity
 from meshd.config.model.resource import LAST_ROUTE, NamedResource, ServerAdditions
 from meshd.config.model.routing.rules import VisibleVirtualService, gateways_of, virtual_services
+from meshd.features import load_part
 from meshd.grouping import grouped
 from meshd.protocol.snapshot import names
 from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup, by_name
@@ -568,7 +569,7 @@ def _merge_hosts(hosts: dict[str, _Host], flow: MeshDataflow, table: TableServer
             empty = attrs.evolve(empty, require_tls=True, tls_status=host.redirect_status)
         merged.append(flow.call(_with_routes, empty, tuple(host.parts.values()), tuple(host.generated.values())))
         if host.cookies:
-            merged[-1] = flow.call(with_browser_routes, merged[-1], host.cookies)
+            merged[-1] = flow.call(load_part("rollouts", "browser_routes"), merged[-1], host.cookies)
         flow.usage.add((table.servers[0].table, empty.name), merged[-1], len(merged[-1].routes))
     return merged
 

@@ -53,10 +53,10 @@ from meshd.config.compiler.locality import (
 )
 from meshd.config.compiler.networks import NetworkAccess
 from meshd.config.compiler.policies import authn
-from meshd.config.compiler.routes.browsers import VersionCookie, version_cookie
 from meshd.config.compiler.routes.http import BoundVirtualService, Destinations, compile_routes, source_labels
 from meshd.config.compiler.routes.matches import MatchContext
 from meshd.config.compiler.routes.missing import KnownService, known_service
+from meshd.config.compiler.routes.split import VersionCookie
 from meshd.config.compiler.tls import plaintext_reason
 from meshd.config.compiler.tunnels import TunnelAccess, tunnel_access
 from meshd.config.compiler.visibility import (
@@ -102,6 +102,7 @@ from meshd.config.model.routing.scope import (
     sidecar_of,
 )
 from meshd.config.model.settings import settings_for
+from meshd.features import load_part
 from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup, Zones
 from meshd.protocol.snapshot.listener import HttpManager
 from meshd.protocol.snapshot.route import Route, Session, VirtualHost
@@ -438,8 +439,9 @@ class ProxyView:
                 continue
             hashed += self.hashed(service)
             splits += self.splits(service)
-            if self.is_gateway and (cookie := version_cookie(service.host, service.split)):
-                cookies.append(cookie)
+            if self.is_gateway and service.split is not None:
+                if cookie := load_part("rollouts", "version_cookie")(service.host, service.split):
+                    cookies.append(cookie)
             if service.session is not None:
                 sessions.append((service.host, service.session))
             numbers = (port.number for port in service.ports)

@@ -27,6 +27,7 @@ from tests.support.builders.resources import (
     resource,
     subsets,
 )
+from tests.support.features import needs_features
 
 NOBODY = security("AuthorizationPolicy", {})
 ONLY_V2_REFUSES = resource("AuthorizationPolicy", "nobody", "{selector: {matchLabels: {app: reviews, version: v2}}}")
@@ -355,6 +356,7 @@ CALLERS_LABELS = joined(
 )
 
 
+@needs_features("mixer")
 @pytest.mark.parametrize(("version", "verdict"), [("v3", Verdict.DENY), ("v2", Verdict.ALLOW)])
 def test_the_server_learns_the_caller_s_labels(version: str, verdict: Verdict) -> None:
     found = explained(CALLERS_LABELS, from_="default/web", labels=[f"version={version}"])

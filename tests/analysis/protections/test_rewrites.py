@@ -9,6 +9,7 @@ from meshd.analysis.protections.analyzer import check_protections
 from tests.support.builders.documents import documents
 from tests.support.builders.resources import app_policy, app_service, http_gateway, ingress_policy, resource
 from tests.support.builders.scopes import USERS, to
+from tests.support.features import needs_features
 from tests.support.mesh.nginx import SETTING, ingress
 
 STRIP = "match: [{uri: {prefix: /v1/}}], rewrite: {uri: /}"
@@ -114,6 +115,7 @@ def test_the_gateway_api():
     assert "MD0215" in [each.code for each in analyze(documents(text))]
 
 
+@needs_features("nginx")
 @pytest.mark.parametrize(
     ("kind", "place", "paths", "missing"),
     [

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from meshd.app.process.signals import Effect, RedirectedStreams, effect_of, handled_signals, name_of
-from meshd.features.up.runner.session import stops_launcher
+from tests.support.features import needs_features
 from tests.support.system.programs import PATIENCE, needs_linux, run_command, until
 
 PROGRAM = """
@@ -45,7 +45,10 @@ def test_the_effect_of_each_signal() -> None:
     assert effects["SIGRTMIN+3"] is Effect.NONE
 
 
+@needs_features("up")
 def test_a_closed_terminal_stops_the_demo() -> None:
+    from meshd.features.up.runner.session import stops_launcher
+
     assert stops_launcher(signal.SIGHUP)
     assert stops_launcher(signal.SIGTERM)
     assert not stops_launcher(signal.SIGUSR1)

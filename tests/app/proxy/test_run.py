@@ -24,8 +24,8 @@ from meshd.app.proxy.run import ApplicationRunner
 from meshd.app.proxy.status import ProxyStatus
 from meshd.app.settings import Application
 from meshd.children import shell_exit_code
-from meshd.features.up.output import open_terminal
 from meshd.net.address import Address
+from tests.support.features import needs_features
 from tests.support.system.programs import FREE_PORTS, NO_SERVERS, PATIENCE, eventually, finished, run_command
 from tests.support.system.programs import environment as environment_of_program
 
@@ -173,9 +173,12 @@ def test_standard_output_is_only_for_the_application(tmp_path: Path) -> None:
     assert '"GET / HTTP/1.1" 503' in done.stderr
 
 
+@needs_features("up")
 @pytest.mark.slow
 @pytest.mark.parametrize("has_terminal", [False, True])
 def test_sigterm_also_ends_the_server_of_a_shell_script(tmp_path: Path, has_terminal: bool) -> None:
+    from meshd.features.up.output import open_terminal
+
     script = f"trap '' HUP; {sys.executable} -uc 'import time; print(6 * 7); time.sleep(600)'; echo done"
     command = [sys.executable, "-m", "meshd", "run", "--upstream", ":1", *FREE_PORTS, *NO_SERVERS, "sh", "-c", script]
     with (

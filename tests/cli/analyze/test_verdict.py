@@ -15,6 +15,7 @@ from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import Origin
 from tests.support.builders.repositories import ROUTE, SERVICE, run_analyze, write
 from tests.support.builders.resources import resource
+from tests.support.features import needs_features
 
 PLUGIN = resource("WasmPlugin", "login", "{url: 'oci://example.invalid/login', phase: AUTHN}")
 UDP = "apiVersion: gateway.networking.k8s.io/v1alpha2\nkind: UDPRoute\nmetadata: {name: dns}\nspec: {}\n"
@@ -61,6 +62,7 @@ def test_a_password_without_its_secret_would_be_closed(tmp_path: Path) -> None:
     assert group == "  Would be closed: 1 resource"
 
 
+@needs_features("nginx")
 def test_an_ingress_of_another_controller_does_not_count_as_unchanged(tmp_path: Path) -> None:
     ingress = """\
 apiVersion: networking.k8s.io/v1

@@ -16,9 +16,9 @@ from meshd.cli.clients.meshes import hot_restart_directory, runtime_directory
 from meshd.cli.clients.state import control_state
 from meshd.control import discovery
 from meshd.errors import MeshdError, StartError
-from meshd.features.up.runner.session import advertise
 from meshd.protocol.messages.proxy import NodesResponse
 from tests.support.fakes.console import Console
+from tests.support.features import needs_features
 from tests.support.system.programs import finished, running_control
 
 
@@ -114,7 +114,10 @@ def leave_word(directory: Path) -> None:
     discovery.write(directory, discovery.make_descriptor("https://127.0.0.1:15012", "cluster.local", "roots", "secret"))
 
 
+@needs_features("up")
 def test_who_has_nothing_but_the_demo_means_it(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    from meshd.features.up.runner.session import advertise
+
     own, demo = tmp_path / "own", tmp_path / "demo"
     environ = {"MESHD_RUNTIME_DIR": str(own)}
     assert runtime_directory(environ) == own
@@ -129,7 +132,10 @@ def test_who_has_nothing_but_the_demo_means_it(tmp_path: Path, caplog: pytest.Lo
     assert list(own.iterdir()) == []
 
 
+@needs_features("up")
 def test_a_mesh_of_ones_own_goes_before_the_demo(tmp_path: Path) -> None:
+    from meshd.features.up.runner.session import advertise
+
     own, demo = tmp_path / "own", tmp_path / "demo"
     environ = {"MESHD_RUNTIME_DIR": str(own)}
     leave_word(demo)

@@ -11,6 +11,7 @@ from meshd.protocol.snapshot.cluster import RemoteNetwork
 from tests.support.builders.compiled import compiled, endpoints
 from tests.support.builders.configurations import WEB_SERVICE, web_entry
 from tests.support.builders.resources import resource
+from tests.support.features import needs_features
 from tests.support.mesh.networks import EAST_WEST, NETWORK, SERVICE
 
 WEB = "outbound|80||web.default.svc.cluster.local"
@@ -67,6 +68,7 @@ def test_an_instance_has_a_limited_number_of_gateways():
     assert 1 < len(first.via.gateways) <= MAX_GATEWAYS_PER_INSTANCE
 
 
+@needs_features("rollouts")
 def test_a_gateway_knows_all_mesh_instances_of_its_network():
     text = TWO.replace("app: web}, serviceAccount: a", "app: web, version: v1}, serviceAccount: a")
     text += web_entry("plain", "10.2.0.9", "network: west") + resource("Rollout", "web", "{service: web, stable: v1}")

@@ -66,6 +66,7 @@ from tests.support.builders.envoy_filters import (
     waypoint_user,
 )
 from tests.support.builders.resources import app_service, static_service
+from tests.support.features import needs_features
 from tests.support.mesh.proxies import UNDECLARED, start_proxy
 
 SERVICES = documents(
@@ -318,6 +319,7 @@ SIDECARS = {
 }  # fmt: skip
 
 
+@needs_features("mixer")
 @pytest.mark.parametrize("case", SIDECARS)
 def test_sidecar(case: str) -> None:
     text, refused = SIDECARS[case]

@@ -15,7 +15,6 @@ from meshd.control.sources.sidecars.claims import Claim, parse_sites, updated_cl
 from meshd.control.sources.sidecars.passwords import merge_labels
 from meshd.control.sources.sidecars.sites import PublishedSites
 from meshd.errors import ConfigError
-from meshd.features.docker.capture.containers import HOST, PASSWORD, Container, workload_of
 from meshd.net.http.headers import RequestHead
 from meshd.protocol.messages.builds import BUILD_CREATED
 from meshd.protocol.messages.docker import ContainerService
@@ -24,6 +23,7 @@ from meshd.request.exchange import Exchange
 from tests.support.builders.compiled import GATEWAY, compiled
 from tests.support.builders.scopes import HASH
 from tests.support.builders.workloads import container
+from tests.support.features import needs_features
 
 ENTRY = f"ann:{HASH}"
 
@@ -183,10 +183,13 @@ def test_a_pattern_in_the_site_of_another_instance_closes_no_other_host():
     assert closed_urls(entries, "a.test/ b.test/{a} b.test/") == "a.test/ b.test/{a}"
 
 
+@needs_features("docker")
 @pytest.mark.parametrize(
     "label", ["", "/x", "ann:b10", f"{ENTRY} {ENTRY}", f"/y {ENTRY}", f"/x/{{a}} {ENTRY}", f"/x/../x {ENTRY}"]
 )
 def test_an_invalid_label_is_refused(label):
+    from meshd.features.docker.capture.containers import HOST, PASSWORD, Container, workload_of
+
     with pytest.raises(ConfigError, match=PASSWORD):
         workload_of(Container(id="a", name="a", labels={HOST: "a.test/x", PASSWORD: label}))
 

@@ -21,6 +21,7 @@ from meshd.config.yaml.loader import Loader
 from meshd.testing import Mesh
 from tests.support.builders.documents import LOADER, documents
 from tests.support.builders.resources import manifest, resource
+from tests.support.features import needs_features
 
 HEAD = "apiVersion: security.istio.io/v1\nkind: AuthorizationPolicy\nmetadata: {name: p%s}\nspec:\n"
 REVIEWS = "  selector: {matchLabels: {app: reviews}}\n"
@@ -256,6 +257,7 @@ def substitute_for(text: str) -> Document | None:
     return entry.stand_in
 
 
+@needs_features("mixer")
 @pytest.mark.parametrize(
     ("kind", "spec", "expected"), [(kind, *case) for kind, cases in SUBSTITUTES.items() for case in cases]
 )
@@ -296,6 +298,7 @@ def test_only_an_authorization_policy_has_a_dry_run() -> None:
     assert substitute_for(written("PeerAuthentication", metadata=metadata, spec={"mtls": {"mode": "a"}})) is not None
 
 
+@needs_features("nginx")
 @pytest.mark.parametrize(
     ("name", "data", "closes"),
     [

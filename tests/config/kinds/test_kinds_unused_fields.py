@@ -9,7 +9,7 @@ from typing import Final
 import pytest
 
 import meshd
-from tests.support.features import sources_of
+from tests.support.features import needs_all_features, sources_of
 from tools.reference.fields import MESH_ROOTS, classes, fields, roots, status_of
 
 NAMES: Final = re.compile(r"\.([A-Za-z_]\w*)|[\"']([A-Za-z_]\w*)[\"']")
@@ -62,6 +62,7 @@ def supported_or_not() -> dict[str, set[str]]:
     return found
 
 
+@needs_all_features
 def test_all_fields_without_effect_are_known() -> None:
     found = supported_or_not()
     for support, listed in WITHOUT_EFFECT.items():

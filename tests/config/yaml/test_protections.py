@@ -7,6 +7,7 @@ import pytest
 from meshd.config.documents.source import read_entries
 from meshd.config.kinds.problems import Level
 from meshd.config.yaml.loader import Loader
+from tests.support.features import needs_features
 
 PASSWORD = """\
 apiVersion: meshd.dev/v1
@@ -60,6 +61,7 @@ def test_may_be_a_protection(text):
     assert may_protect(text)
 
 
+@needs_features("rollouts")
 @pytest.mark.parametrize(
     "text",
     [

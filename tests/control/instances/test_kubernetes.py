@@ -16,6 +16,7 @@ from meshd.control.sources.kubernetes.events import read_events
 from meshd.protocol.messages.builds import epoch_seconds
 from tests.support.builders.documents import documents
 from tests.support.builders.resources import app_service, resource
+from tests.support.features import needs_features
 
 RECORDED = json.loads(Path(__file__).with_name("recorded_pods.json").read_text())
 NOW = epoch_seconds("2027-01-05T16:51:33Z")
@@ -81,6 +82,7 @@ def test_events_are_read_only_if_they_can_add_something(name, seconds):
     read(recorded(name), NOW + seconds, lambda *_: pytest.fail("a request for events"))
 
 
+@needs_features("rollouts")
 @pytest.mark.parametrize(("withheld", "state"), [(("1.1",), State.HELD), ((), State.FAILED)])
 def test_an_unready_proxy_is_held_only_by_a_rollout(withheld, state):
     pod = recorded("proxy-unready")

@@ -13,11 +13,10 @@ from meshd.config.model.mesh import Mesh
 from meshd.control.sources.instances import CONSUL, NOMAD, Instance, service_documents
 from meshd.control.sources.nomad_services import ServiceName, read_registrations
 from meshd.control.sources.sidecars.workloads import documents
-from meshd.features.docker.capture.containers import workload_of
 from meshd.protocol.messages.long_polls import LONG_POLLS
-from tests.support.builders.containers import LABELLED, container
 from tests.support.builders.workloads import workload
 from tests.support.fakes.registries import registration
+from tests.support.features import needs_features
 
 
 def service_of(resources):
@@ -42,12 +41,16 @@ def test_the_paths_of_all_accepted_sidecars_count():
     assert LONG_POLLS not in documents(members[:1])[-1].annotations
 
 
+@needs_features("docker")
 @pytest.mark.parametrize(
     ("label", "expected"),
     [("/poll, /events", "/poll,/events"), ("poll", ""), ("/a," * 9999, "")],
     ids=["valid", "invalid", "large"],
 )
 def test_the_label_changes_nothing_else_of_a_container(label, expected):
+    from meshd.features.docker.capture.containers import workload_of
+    from tests.support.builders.containers import LABELLED, container
+
     labelled = workload_of(container("web", {**LABELLED, LONG_POLLS: label}))
     assert labelled == attrs.evolve(workload_of(container("web", LABELLED)), long_polls=expected)
 

@@ -38,6 +38,7 @@ from meshd.protocol.messages.rollouts import RolloutRequest
 from tests.support.builders.resources import resource
 from tests.support.disturbances.plan import listed_files
 from tests.support.fakes.etcd import FakeClient, FakeEtcd
+from tests.support.features import needs_features
 from tests.support.mesh.control_client import root_rotation
 from tests.support.mesh.rollouts import RolloutControl
 
@@ -267,6 +268,7 @@ def mesh_cases():
             yield pytest.param(row, damage, marks=marks, id=f"{row.pattern[:24]}-{damage}")
 
 
+@needs_features("rollouts")
 @pytest.mark.fast_sample(1)
 @pytest.mark.parametrize(("row", "damage"), list(mesh_cases()))
 async def test_a_mesh_stays_protected_and_recovers(mesh, row, damage):

@@ -26,6 +26,7 @@ from meshd.proxy.dns.leases import AddressLeases
 from tests.support.builders.documents import documents
 from tests.support.builders.envoy import patch
 from tests.support.builders.envoy_filters import ACCEPTED, LOGIN, RBAC, TYPES, envoy_filter, guard, login
+from tests.support.features import needs_features
 
 MANAGER = "envoy.filters.network.http_connection_manager"
 HTTP = "envoy.filters.http."
@@ -258,6 +259,7 @@ def test_tables_hosts_and_routes():
     assert (closed["name"], closed["match"]["prefix"]) == (CLOSED, "/admin")
 
 
+@needs_features("rollouts")
 @pytest.mark.parametrize("envoy", [False, True])
 def test_a_route_is_inserted_after_all_copies_that_a_release_makes_of_its_anchor(envoy):
     rest = {"name": "rest", "match": {"prefix": "/"}, "direct_response": {"status": 404}}
@@ -270,6 +272,7 @@ def test_a_route_is_inserted_after_all_copies_that_a_release_makes_of_its_anchor
     assert names[-3:] == ["main", "main", "rest"]
 
 
+@needs_features("rollouts")
 @pytest.mark.parametrize("release", ["", RELEASE], ids=["stable", "release"])
 def test_a_written_route_with_a_further_header_is_no_copy(release):
     to_web = {"route": [{"destination": {"host": "web.example.com", "port": {"number": 9080}}}], "timeout": "5s"}
@@ -297,6 +300,7 @@ def test_clusters():
     assert "new" in clusters
 
 
+@needs_features("rollouts")
 def test_a_patch_for_the_name_of_a_cluster_applies_during_a_release():
     subsets = [WEB.replace("||", f"|{each}|") for each in ("rollout_stable", "rollout_canary")]
     text = envoy_filter(patch("CLUSTER", "MERGE", {"alt_stat_name": "own"}, "GATEWAY", cluster={"name": WEB}))

@@ -17,6 +17,7 @@ from tests.support.builders.envoy import manager, patch
 from tests.support.builders.envoy_filters import envoy_filter, security, within
 from tests.support.builders.pki import REVIEWS
 from tests.support.builders.resources import resource, route_to, static_service
+from tests.support.features import needs_features
 from tests.support.mesh.engine import MIB, FakeMemory, RunningProxy
 from tests.support.mesh.undeclared import CALLER, ELSEWHERE, SERVER, SERVICE, Sidecars, service
 
@@ -53,6 +54,7 @@ async def test_the_application_gets_the_bytes_of_its_client(nursery, autojump_cl
     assert (b"x-request-id" in offer, b"h2c" in offer) == (True, False)
 
 
+@needs_features("rollouts")
 async def test_a_release_changes_nothing(nursery, autojump_clock):
     sidecars = await Sidecars().start(nursery, service())
     (rollout,) = documents(resource("Rollout", "web", "{service: web.test}"))

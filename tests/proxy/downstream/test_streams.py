@@ -19,6 +19,7 @@ from tests.support.builders.resources import ingress_routes, mesh_config, resour
 from tests.support.builders.tokens import Signer
 from tests.support.fakes.backends import answer
 from tests.support.fakes.http2 import POST, Peer
+from tests.support.features import needs_features
 from tests.support.mesh.engine import EPOCH
 from tests.support.mesh.nginx import ingress
 from tests.support.mesh.proxies import GATEWAY, HOST, SIDECAR, UNDECLARED, start_proxy
@@ -158,6 +159,7 @@ REWRITES = {
 }
 
 
+@needs_features("nginx")
 @pytest.mark.parametrize("site", REWRITES.values(), ids=list(REWRITES))
 async def test_policies_see_the_request_before_its_rewrite(nursery, autojump_clock, site):
     proxy = await start(nursery, site)

@@ -15,6 +15,7 @@ from meshd.net.http.body import whole_body
 from meshd.proxy.http.spool import PIECE_SIZE, SpooledBody
 from meshd.request.exchange import SpoolSpace
 from tests.support.fakes.backends import answer
+from tests.support.features import needs_features
 from tests.support.mesh.nginx import SETTING, ingress
 from tests.support.mesh.proxies import GATEWAY, start_proxy
 
@@ -38,6 +39,7 @@ async def upload(nursery):
     return send
 
 
+@needs_features("nginx")
 @pytest.mark.parametrize("size", [0, 10, PIECE_SIZE, 3 * PIECE_SIZE + 1])
 async def test_the_backend_gets_the_length(upload, autojump_clock, monkeypatch, size):
     monkeypatch.setattr(os, "pread", read := Mock(wraps=os.pread))
@@ -49,6 +51,7 @@ async def test_the_backend_gets_the_length(upload, autojump_clock, monkeypatch, 
     assert all(each.args[1] <= PIECE_SIZE for each in read.call_args_list)
 
 
+@needs_features("nginx")
 async def test_the_annotations(upload, autojump_clock):
     assert (await upload(len(BODY)), await upload(10, "/off")) == ("status 413", None)
 
@@ -61,6 +64,7 @@ def write_until_full(descriptor, data, position, write=os.pwrite):
     return write(descriptor, data[:10] if position else data, position)
 
 
+@needs_features("nginx")
 @pytest.mark.parametrize("failure", [(tempfile, "TemporaryFile", fail), (os, "pwrite", write_until_full)])
 async def test_a_full_disk_loses_only_the_length(upload, autojump_clock, monkeypatch, failure):
     monkeypatch.setattr(*failure)

@@ -18,6 +18,7 @@ from tests.robustness.chaos.simulation.protocols import Http1Stream
 from tests.robustness.chaos.simulation.runner import repeat_command, simulate
 from tests.robustness.chaos.simulation.scenario import Action
 from tests.support.fakes.connections import begin_request, receive_body
+from tests.support.features import needs_all_features
 from tests.support.seeds import more_ranges, range_id
 from tests.support.system.programs import needs_linux
 
@@ -33,6 +34,7 @@ def check_seeds(seeds, *, sockets=False):
     assert successes > len(seeds) / 4
 
 
+@needs_all_features
 @pytest.mark.parametrize("seeds", [range(2), pytest.param(range(2, 8), marks=pytest.mark.slow)], ids=range_id)
 def test_first_seeds(seeds):
     check_seeds(seeds)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from tests.robustness.silent_sources.copies import COPIES
+from tests.support.features import needs_all_features
 
 ROOT = Path(__file__).parents[3]
 OTHER_TESTS = {
@@ -57,6 +58,7 @@ OTHER_TESTS = {
 """The copies that ``test_servers.py`` cannot run with every fault."""
 
 
+@needs_all_features
 def test_each_row_has_tests():
     page = (ROOT / "docs/reference/state.md").read_text(encoding="utf-8")
     lines = page.partition("### All copies")[2].partition("\n#")[0].splitlines()

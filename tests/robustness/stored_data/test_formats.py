@@ -48,6 +48,7 @@ from meshd.protocol.snapshot.formats import FIRST_FORMAT
 from meshd.testing.apps import AppEnvironment, FakeApp, respond
 from meshd.testing.machines import Process, SimulatedMachine, make_seeded_random
 from meshd.testing.processes import LOOPBACK, ProxyProcess
+from tests.support.features import needs_all_features
 from tests.support.system.commands import invoke
 
 ARCHIVES = Path(__file__).with_name("archives")
@@ -332,6 +333,7 @@ def test_each_released_format_has_data() -> None:
     assert set(FORMATS.values()) >= set(range(1, FIRST_FORMAT + 1))
 
 
+@needs_all_features
 @for_each_format()
 async def test_a_control_plane_starts_from_its_state(data: StoredData, autojump_clock: object) -> None:
     await check_control_plane(data, data.directory)
@@ -350,6 +352,7 @@ def restored(data: StoredData) -> Path:
     return restore(data, "backup.tar.gz")
 
 
+@needs_all_features
 @for_each_format(FIRST_WITH_BACKUP)
 async def test_a_control_plane_starts_from_a_backup(data: StoredData, restored: Path, autojump_clock: object) -> None:
     await check_control_plane(data, restored)
@@ -361,6 +364,7 @@ def test_the_texts_in_the_backup_of_a_cluster_stay_texts(data: StoredData) -> No
     assert read_value(file.read_bytes()) == data.facts["cluster_object"]
 
 
+@needs_all_features
 @for_each_format()
 async def test_proxies_start_without_a_control_plane(data: StoredData, autojump_clock: object) -> None:
     async with open_machine(data) as machine:

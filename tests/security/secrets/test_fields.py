@@ -22,6 +22,7 @@ from meshd.config.kinds.mesh.config import MeshConfig
 from meshd.config.yaml.loader import Loader
 from meshd.config.yaml.writer import to_yaml
 from tests.support.builders.secrets import configuration, markers_in
+from tests.support.features import needs_all_features
 
 HEADER = {"name": "x-api-key"}
 SECRET_FIELDS: Mapping[str, Mapping[str, str]] = {
@@ -127,6 +128,7 @@ def all_fields() -> list[tuple[str, str]]:
     return found
 
 
+@needs_all_features
 def test_each_text_field_is_known_as_secret_or_public() -> None:
     names = {name for name, _ in all_fields()}
     assert len(names) > 400

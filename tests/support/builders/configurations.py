@@ -10,7 +10,6 @@ import yaml
 
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Document
-from meshd.features.mixer.migration.converter import Conversion, Text, convert
 from meshd.protocol.snapshot.root import Snapshot
 from tests.support.builders.compiled import compiled
 from tests.support.builders.corpus import corpus_path
@@ -148,12 +147,14 @@ def mixer_denial(match: str) -> str:
     return MIXER_ADAPTERS + MIXER_RULE % ("denied", f"'{match}'", "refuse", "anything")
 
 
-def converted(*texts: str) -> Conversion:
+def converted(*texts: str):
+    from meshd.features.mixer.migration.converter import Text, convert
+
     named = [Text(f"{number}.yaml", text) for number, text in enumerate((*texts, MIXER_SERVICES), 1)]
     return convert(named, namespace="default", root_namespace="istio-system")
 
 
-def converted_yaml(conversion: Conversion) -> str:
+def converted_yaml(conversion) -> str:
     return "\n---\n".join(yaml.safe_dump(document) for document in conversion.documents)
 
 

@@ -16,7 +16,6 @@ from typing import Final
 import attrs
 
 from meshd.config.compiler.routes.authorizers import compile_route_authorization
-from meshd.config.compiler.routes.browsers import VersionCookie
 from meshd.config.compiler.routes.matches import (
     ANY_PATH,
     MatchContext,
@@ -26,7 +25,7 @@ from meshd.config.compiler.routes.matches import (
     string_match,
 )
 from meshd.config.compiler.routes.missing import INVALID_REFERENCES, KnownService, missing_reason
-from meshd.config.compiler.routes.split import Splits, split_route
+from meshd.config.compiler.routes.split import Splits, VersionCookie, split_route
 from meshd.config.kinds.fields import Percent as ApiPercent
 from meshd.config.kinds.networking.virtual_service import (
     Abort,
@@ -373,7 +372,7 @@ def _with_authorizer(route: Route, authorizer: RouteAuthorizer, bound: BoundVirt
 
 
 def _with_additions(route: Route, additions: RuleAdditions, splits: Splits) -> Route:
-    """A route of ingress-nginx. It compares the decoded path, and has clusters of its own (``compiler/nginx.py``)."""
+    """A route of ingress-nginx. It compares the decoded path, and has clusters of its own (``features/nginx/compiler.py``)."""
     match, action, subset = route.match, route.action, f"|{additions.subset}|"
     if match.path is not None:
         match = attrs.evolve(match, path=attrs.evolve(match.path, decoded=True))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator, Mapping
-from typing import Final
+from typing import Any, Final, TypeAlias
 
 import attrs
 
@@ -16,6 +16,8 @@ MAX_TOTAL_WEIGHT: Final = 2**32 - 1
 
 Splits = tuple[tuple[str, int], ...]
 """Clusters, each with the percentage of its canary."""
+VersionCookie: TypeAlias = Any
+"""A frozen value with the field ``is_https``, which only ``features/rollouts/browsers.py`` reads."""
 
 
 def split_route(route: Route, splits: Splits) -> Route:

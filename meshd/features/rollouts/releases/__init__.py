@@ -10,6 +10,6 @@ the result.
 * ``waiting.py`` decides how long a release waits for requests, and ``dependencies.py`` whether it gets a second try.
 
 The evidence comes from the proxies. ``protocol/messages/outcomes.py`` defines a good outcome, and
-``telemetry/calls/outcomes.py`` counts outcomes by route. ``config/compiler/routes/browsers.py`` keeps a browser with
+``telemetry/calls/outcomes.py`` counts outcomes by route. ``features/rollouts/browsers.py`` keeps a browser with
 its version, and ``telemetry/calls/visitors.py`` sets aside the errors of one busy visitor.
 """

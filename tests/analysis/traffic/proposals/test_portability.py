@@ -7,11 +7,10 @@ from meshd.analysis.traffic.proposals.registry import propose
 from meshd.config.documents.source import read_entries
 from meshd.config.yaml.document import DEFAULTS_FILE
 from meshd.config.yaml.loader import Loader
-from meshd.features.up.plan import COMMAND_SERVICE
-from meshd.features.up.resources import default_resources
 from meshd.protocol.messages.calls import CallKind, RecordedCalls
 from tests.support.builders.resources import app_service, deployment, joined
 from tests.support.builders.traffic import GET, SERVICES, allowed, configuration, pod, recorded
+from tests.support.features import needs_features
 
 PORTS = {"web": 3000, "api": 8000, "db": 5432}
 WORKLOADS = joined(*(deployment(name, f"app: {name}", f"serviceAccountName: {name}") for name in PORTS))
@@ -29,9 +28,12 @@ def call(caller, service, namespace="default", port=80, domain="cluster.local"):
 
 
 def laptop():
+    from meshd.features.up.resources import default_resources
+
     return mesh_of({DEFAULTS_FILE: default_resources(list(PORTS), 15080), "workloads.yaml": WORKLOADS})
 
 
+@needs_features("up")
 def test_policies_move_to_another_namespace():
     text = propose("policies", laptop(), recorded(call("web", "api"), call("api", "db")), "").text
     services = joined(*(app_service(name, f"{{name: app, port: {port}}}") for name, port in PORTS.items()))
@@ -44,7 +46,11 @@ def test_policies_move_to_another_namespace():
     assert allowed(server, [*calls.values(), *strangers]) == {calls["web", "api"], calls["api", "db"]}
 
 
+@needs_features("up")
 def test_only_the_laptop_allows_its_tests():
+    from meshd.features.up.plan import COMMAND_SERVICE
+    from meshd.features.up.resources import default_resources
+
     calls = [call("web", "api"), call(COMMAND_SERVICE, "api"), call(COMMAND_SERVICE, "db")]
     text = "---\n".join(propose("policies", laptop(), recorded(*calls), name).text for name in ("api", "db"))
     local = mesh_of({DEFAULTS_FILE: default_resources(list(PORTS), 15080), "w.yaml": WORKLOADS, "a.yaml": text})
@@ -60,6 +66,7 @@ def test_only_the_laptop_allows_its_tests():
     assert allowed(server, [web, *tests]) == {web}
 
 
+@needs_features("up")
 def test_settings_name_no_namespace():
     calls = [RecordedCalls(attrs.evolve(call("web", "api"), status=503), 2000, 1.0, 2.0, times=(5.0,), counts=(2000,))]
     for kind in ("sidecars", "timeouts", "outlier-detection"):
@@ -68,6 +75,7 @@ def test_settings_name_no_namespace():
         assert ".default." not in text
 
 
+@needs_features("up")
 def test_a_source_has_no_more_accounts_than_are_valid():
     calls = recorded(*(call(f"job{number}", "api") for number in range(17)))
     assert propose("policies", laptop(), calls, "api").text.count("serviceAccounts") == 2

@@ -8,10 +8,12 @@ from types import SimpleNamespace
 import pytest
 
 from meshd.config.model.unsupported.ingress import RefusalScope, annotation_scopes, protected_path, uses_patterns
+from tests.support.features import needs_features
 
 NGINX = "nginx.ingress.kubernetes.io"
 
 
+@needs_features("nginx")
 @pytest.mark.parametrize(
     ("name", "value", "reach"),
     [

@@ -18,6 +18,7 @@ from meshd.protocol.messages.health import ERROR, INCIDENTS, WARNING, HealthResp
 from meshd.protocol.messages.problems import NEVER_LISTENED
 from meshd.protocol.messages.proxy import START_PERIOD, Registration
 from tests.control.health.incidents.cluster import DB, NO_IMAGE, NO_NODE, Cluster
+from tests.support.features import needs_features
 
 
 @pytest.mark.parametrize("run_time", [5, pytest.param(100, marks=pytest.mark.slow)])
@@ -107,6 +108,7 @@ async def test_a_standby_pod_need_not_be_ready(mock_clock):
     assert (db.changes, db.warnings()) == ([], [])
 
 
+@needs_features("docker")
 async def test_the_growing_backoff_of_a_container_is_one_crash_loop(mock_clock):
     db = Cluster(mock_clock)
     for restarts, pause in enumerate((5, 10, 25, 50, 60, 60), start=2):
@@ -146,6 +148,7 @@ async def test_a_container_that_crashes_only_while_it_starts(mock_clock):
     assert not db.changes
 
 
+@needs_features("docker")
 @pytest.mark.parametrize(
     ("condition", "fields", "detail"),
     [
@@ -192,6 +195,7 @@ async def test_what_the_sidecar_of_a_container_reports(mock_clock, problem, kind
     assert db.changes == ["begin"] * is_incident
 
 
+@needs_features("docker")
 @pytest.mark.parametrize("is_container", [True, False])
 async def test_a_replaced_instance_has_not_crashed(mock_clock, is_container):
     db = Cluster(mock_clock)
@@ -286,6 +290,7 @@ def calls_entry(db, began, last_bad, *, has_ended):
     return Entry(DB, "db", "db: calls fail", ("affected: web",), "", db.time() - began, db.time() - last_bad, has_ended)
 
 
+@needs_features("docker")
 async def test_a_service_has_one_entry_for_its_calls_and_its_instances(mock_clock):
     db = Cluster(mock_clock)
 

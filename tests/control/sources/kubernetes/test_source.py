@@ -19,6 +19,7 @@ from meshd.control.sources.last_valid import LastValidResourceStore
 from meshd.control.sources.supervisor import State
 from tests.support.fakes.backends import answer
 from tests.support.fakes.kubernetes import PATHS, SERVICE, SPECS, RunningSource, make_source, routes, serve
+from tests.support.features import needs_all_features, needs_features
 
 
 @pytest.fixture
@@ -280,12 +281,14 @@ async def test_whoever_is_no_api_server_is_told_so(cluster: RunningSource, autoj
     assert "check the URL" in cluster.state[1]
 
 
+@needs_features("mixer")
 def test_who_refuses_callers_cannot_be_left_out() -> None:
     found = {kind.name for kind in WATCHED_KINDS if Resource(kind.group, "v1", "x", kind.name).denies_callers}
     assert found >= {"AuthorizationPolicy", "RequestAuthentication", "AccessList", "RateLimit", "denier"}
     assert found.isdisjoint({"VirtualService", "Service", "Secret", "HTTPRoute"})
 
 
+@needs_all_features
 def test_the_examples_name_all_that_is_looked_for() -> None:
     examples = Path(__file__).parents[4] / "examples" / "kubernetes"
     (role,) = (

@@ -25,6 +25,7 @@ from meshd.control.sources.tombstone_file import ServiceMemory
 from meshd.protocol.messages.problems import NEVER_LISTENED
 from meshd.protocol.messages.proxy import ContainerPort
 from tests.support.builders.workloads import endpoints, workload
+from tests.support.features import needs_features
 
 
 def test_a_workload_entry_with_its_ports_and_labels() -> None:
@@ -247,6 +248,7 @@ def test_the_route_of_a_host_reaches_a_version_with_another_port(site, ports) ->
     assert [each.port for each in found] == ports
 
 
+@needs_features("rollouts")
 def test_the_newest_container_sets_the_duration_of_a_step() -> None:
     members = [
         workload(f"n{number}", labels=(("meshd.dev/build-created", f"{number}"), ("meshd.dev/rollout", f"{number}s")))

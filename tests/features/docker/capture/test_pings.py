@@ -12,8 +12,8 @@ from meshd.features.docker.capture.messages import InboundPorts, Policies
 from meshd.features.docker.capture.pings import ALL_ADDRESSES, DESTINATIONS, Pings, ping_destinations
 from meshd.features.docker.programs.proxy import policies_of
 from meshd.protocol.messages.docker import permissive_label
+from tests.features.docker.fakes import FakeMachine
 from tests.support.builders.documents import documents
-from tests.support.fakes.docker import FakeMachine
 
 
 @pytest.mark.parametrize(

@@ -24,10 +24,10 @@ from meshd.features.docker.capture.messages import Policies
 from meshd.features.docker.capture.plan import Failure, Plan, make_plan
 from meshd.features.docker.capture.problems import MachineState
 from meshd.features.docker.capture.rules import NftFeatures
-from meshd.features.rollouts.kinds import rollout_of_label
 from meshd.protocol.messages.docker import BEHIND_PASSWORD
 from tests.support.builders.containers import LABELLED, container, state_of
 from tests.support.builders.scopes import HASH
+from tests.support.features import needs_features
 
 MACHINE = MachineState(features=NftFeatures(has_owners=True))
 WAITING = {**LABELLED, COMPOSE_DEPENDENCIES: "db:service_started:false,mesh-ready:service_started:false"}
@@ -148,8 +148,11 @@ def test_each_label_of_meshd_has_an_error_for_an_invalid_value(label):
     assert refused or [each.is_error for each in problems.find_label_problems(web.labels)] == [True]
 
 
+@needs_features("rollouts")
 @pytest.mark.parametrize("value", ["true", "Off", "1", "30s", "0.5s", "ture", ""])
 def test_the_agent_accepts_the_same_rollouts_as_the_control_plane(value):
+    from meshd.features.rollouts.kinds import rollout_of_label
+
     is_invalid = bool(list(problems.find_label_problems(LABELLED | {"meshd.dev/rollout": value})))
     with pytest.raises(ConfigError) if is_invalid else nullcontext():
         rollout_of_label(value, "web")

@@ -30,9 +30,9 @@ from meshd.features.docker.capture.rules import Hold, NftFeatures, chain_of, tab
 from meshd.features.docker.capture.settings import DockerSettings
 from meshd.protocol.messages.docker import ContainerService, EngineReport, fit_report
 from meshd.protocol.messages.proxy import MAX_MESSAGE_SIZE, read, write
+from tests.features.docker.fakes import FakeMachine
 from tests.support.builders.containers import LABELLED, NETWORKS, container, state_of
 from tests.support.fakes import bugs
-from tests.support.fakes.docker import FakeMachine
 from tests.support.system.programs import needs_linux
 
 pytestmark = needs_linux

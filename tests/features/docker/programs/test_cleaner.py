@@ -12,8 +12,8 @@ from meshd.features.docker.capture.plan import make_plan
 from meshd.features.docker.capture.proxies import ProxyContext
 from meshd.features.docker.capture.rules import Hold, chain_of
 from meshd.features.docker.programs.cleaner import CleanerContainer, clean_up, find_wait_path
+from tests.features.docker.fakes import FakeMachine
 from tests.support.builders.containers import container, state_of
-from tests.support.fakes.docker import FakeMachine
 
 AGENT, CONTROL = (container(each, {ROLE: each, COMPOSE_PROJECT: "shop"}, pid=0) for each in ("agent", "control"))
 OTHER_AGENT = container("other", {ROLE: "agent", COMPOSE_PROJECT: "blog"})

@@ -8,7 +8,6 @@ import trio
 
 from meshd.control.instances.builds import Build
 from meshd.control.instances.instance import Platform
-from meshd.features.docker.capture.containers import Container, registered_labels, workload_of
 from meshd.features.rollouts.releases.intent import Intent
 from meshd.features.rollouts.releases.naming import MAX_BUILDS, MAX_GONE_BUILDS, follow_builds
 from meshd.features.rollouts.releases.states import (
@@ -22,6 +21,7 @@ from meshd.protocol.messages.rollouts import BY_DEPLOY, RolloutRequest
 from tests.features.rollouts.releases.cluster import KEY, NEW, Cluster, instance, stable
 from tests.support.builders import instances as builders
 from tests.support.builders.compiled import SIDECAR, compiled, endpoints
+from tests.support.features import needs_features
 
 
 def versions(progress, *instances):
@@ -171,7 +171,10 @@ def test_running_builds_are_bounded_too():
     assert (len(progress.builds), progress.version_of(("", "b0"))) == (MAX_BUILDS, "1.1")
 
 
+@needs_features("docker")
 def test_a_container_has_a_new_build_only_with_a_new_image_or_configuration():
+    from meshd.features.docker.capture.containers import Container, registered_labels, workload_of
+
     def build(image="sha256:1", configuration="1", number="1"):
         labels = {"com.docker.compose.config-hash": configuration, "com.docker.compose.container-number": number}
         created = f"2026-01-0{number}T10:00:00.123456789Z"
@@ -365,7 +368,10 @@ async def test_a_deployment_that_loses_its_requests_without_a_new_tag(cluster, a
     assert (await cluster.run()).warning == ""
 
 
+@needs_features("docker")
 def test_a_one_off_container_and_one_with_too_many_labels_have_no_build():
+    from meshd.features.docker.capture.containers import Container, registered_labels, workload_of
+
     usual = Container(id="1", name="web")
     workload = workload_of(usual)
     one_off = attrs.evolve(usual, labels={"com.docker.compose.oneoff": "True"})

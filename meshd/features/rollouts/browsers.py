@@ -83,9 +83,9 @@ class VersionCookie:
         return attrs.evolve(destination, weight=weight, response_headers=attrs.evolve(edits, add=(*edits.add, header)))
 
 
-def version_cookie(service: str, split: Split | None) -> VersionCookie | None:
+def version_cookie(service: str, split: Split) -> VersionCookie | None:
     """The cookie of a service; None outside a release, or if its Rollout wants none."""
-    if split is None or split.canary is None or not split.percent or not split.cookie_steps:
+    if split.canary is None or not split.percent or not split.cookie_steps:
         return None
     release = _digest(repr((split.stable, split.canary, split.release)))
     return VersionCookie(service, release, split.percent, tuple(sorted({*split.cookie_steps, *USUAL_SHARES})))

@@ -8,8 +8,8 @@ from functools import cache
 import attrs
 import pytest
 
-from meshd.config.compiler.routes.browsers import VersionCookie, version_cookie, with_browser_routes
 from meshd.config.model.discovery.split import Split
+from meshd.features.rollouts.browsers import VersionCookie, version_cookie, with_browser_routes
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.protocol.snapshot.matches import MatchKind, RouteMatch, StringMatch
 from meshd.protocol.snapshot.names import rollout_subset
@@ -159,9 +159,7 @@ def test_an_old_tab_also_stays_if_the_paths_are_regular_expressions(pages, api):
     assert versions(host, from_page, path="/shop/api/cart") == BY_SHARE
 
 
-@pytest.mark.parametrize(
-    "split", [None, Split("v1", None, 10, cookie_steps=(10,)), Split("v1", "v2", 0, cookie_steps=(10,))]
-)
+@pytest.mark.parametrize("split", [Split("v1", None, 10, cookie_steps=(10,)), Split("v1", "v2", 0, cookie_steps=(10,))])
 def test_a_cookie_needs_a_new_version_with_a_share(split):
     assert version_cookie("shop", split) is None
 
