@@ -39,7 +39,7 @@ class Feature(NamedTuple):
     * ``analyzers``: a module with analyzers (``analysis/analyzers/registry.py``)
     * ``control``: a function that opens it in a control plane, and returns its ``FeatureParts`` (``app/control/start.py``)
 
-    Each other part has one caller, which names the feature.
+    The callers of the other parts name the feature.
     """
 
 

@@ -1,8 +1,18 @@
 """Creates the filters of a filter chain from their configuration, in the order in which they process a request.
 
-A new filter needs a module with its class, a value in ``protocol/snapshot/filters.py`` and a line in ``FILTERS``. If few
-proxies use it, a function in ``factories.py`` imports it. If it has a kind of its own, it also needs a module and a line
-in ``config/extensions``.
+A new filter needs a module with its class, a value in ``protocol/snapshot/filters.py`` with its gate in ``formats.py``,
+and a line in ``FILTERS``. If few proxies use it, a function in ``factories.py`` imports it. If it has a kind of its own, it
+also needs a module and a line in ``config/extensions``.
+
+* Keep the state of a request with ``Exchange.set_state``, and call mesh services with ``Exchange.send_subrequest``.
+* For ``from``, ``to`` and ``when``, wrap its value in ``Scoped``. ``compile_scope`` in ``authz/rules.py`` then decides,
+  and Envoy fails closed.
+* Before it changes the host or path, call ``remember_url`` in ``authz/aliases.py``. Add a row to
+  ``tests/security/test_rewrites.py``.
+* Before it keeps or copies a body, call ``Exchange.reserve_memory``; ``hold_body`` already counts its result. Add a row
+  to ``tests/robustness/test_held_bodies.py``.
+* If it also decides about running streams, add it to ``review.py``, which ``proxy/downstream/streams.py`` calls.
+* Run a background task with ``proxy/tasks.py``, which stops it once no configuration needs it.
 
 The order is Istio's: authorization first, then limits, then the changes that a route makes. This order applies within a
 filter chain and within a route, for any order of their specifications. The filters of a filter chain come before

@@ -4,7 +4,8 @@ The control plane runs the analyzers beside publishing, never before it: a findi
 configuration.
 
 To add a finding, define its ``Code`` in the module of its subject, report it with ``Code.problem``, and name it in the
-``@analyzer`` of its function. A new module also needs an entry in ``MODULES``.
+``@analyzer`` of its function. A new module also needs an entry in ``MODULES``. If the finding is about something absent,
+set ``missing``; ``analysis/repository/levels.py`` then decides its level.
 """
 
 from __future__ import annotations

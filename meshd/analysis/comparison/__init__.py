@@ -5,4 +5,6 @@ to a temporary directory. ``sources.py`` collects the resources of each side, ``
 ``references.py`` resolves their references, with ``listeners.py`` for those to Gateways. ``changes.py`` decides which
 references broke and which findings are new. ``unread.py`` finds what makes the result unknown, and ``foreign.py``
 recognizes a repository that is not for meshd. ``values.py`` finds the changed values files of charts.
+
+A new kind of reference also needs a row in ``KINDS`` of the test of ``references.py``.
 """

@@ -2,7 +2,8 @@
 
 ``sidecar.py`` and ``gateway.py`` are the two roles. ``start.py`` builds a ``Proxy`` for one of them, and
 ``lifecycle.py`` runs and stops it. A source in ``sources/`` provides the snapshots, ``applier.py`` applies them, and
-the data plane that ``modes.py`` has chosen carries the traffic. ``status.py`` holds what the proxy reports.
+the data plane that ``modes.py`` has chosen carries the traffic. ``status.py`` holds what the proxy reports, and
+``reports.py`` has the header of each report.
 
 A machine runs many sidecars, so their memory and start time matter:
 

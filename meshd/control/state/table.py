@@ -2,6 +2,7 @@
 
 Replication, backups and ``meshd check`` follow this table. ``tests/control/state/test_table.py`` damages the file of
 each row, and checks that its reader does what the row says. docs/reference/state.md has the same facts for users.
+Read a file with ``files.py``.
 """
 
 from __future__ import annotations

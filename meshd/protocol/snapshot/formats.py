@@ -20,6 +20,8 @@ line in ``GATES``, such as::
 
 After each release, ``GATES`` is emptied, and ``FIRST_FORMAT`` and ``FIRST_RELEASE`` name that release.
 
+Translate a new field in ``envoy/``, or reject it in ``envoy/unsupported.py``.
+
 A new field needs a default value. No released field may be removed or change its type or default, because saved
 snapshots have it. ``tests/protocol/snapshot/test_formats.py`` compares the snapshot with the released format and
 reports missing lines. It cannot find a new value in a text field such as ``Condition.key``, so new values need their

@@ -6,4 +6,6 @@ A call to an instance in another network passes an east-west gateway:
   names of ``protocol/snapshot/instances.py``. ``config/compiler/networks.py`` makes their instances endpoints.
 * In the caller, ``remote.py`` chooses the gateway for a connection. Envoy uses ``envoy/networks.py`` instead.
 * In the gateway, ``exposed.py`` finds the instance that the caller has named.
+
+A new load balancer reads the request from its ``RequestSource``. ``endpoint.py`` counts each attempt once.
 """
