@@ -10,7 +10,7 @@ from meshd.errors import MeshdError
 from meshd.testing import Action, Answer, Mesh, Received, respond
 
 HERE = Path(__file__).parent
-STORE = HERE.parents[1] / "meshd" / "app" / "demo" / "store"
+STORE = HERE.parents[1] / "meshd" / "features" / "up" / "demo" / "store"
 ROUTES = HERE / "routes"
 GATEWAY = "istio-ingressgateway"
 PATIENCE = 3.0

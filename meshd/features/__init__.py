@@ -129,7 +129,7 @@ def load_part(feature: str, part: str) -> Any:
         ConfigError: meshd was built without the feature.
     """
     if feature not in FEATURES:
-        raise ConfigError(f"this build of meshd lacks the feature {feature!r}: install a complete release")
+        raise ConfigError(f"the feature {feature!r} is missing in this build of meshd: install a complete release")
     module_name, _, name = FEATURES[feature].parts[part].partition(":")
     module = import_module(f"{__name__}.{feature}.{module_name}")
     return attrgetter(name)(module) if name else module

@@ -13,6 +13,7 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from http.client import HTTPConnection
+from pathlib import Path
 
 import pytest
 
@@ -47,6 +48,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(answer.encode())
 
+print("pid:", os.getpid())
 print("variables:", *sorted(name for name in os.environ if name.startswith("MESH")))
 http.server.HTTPServer(("127.0.0.1", 0), Handler).serve_forever()
 """
@@ -115,6 +117,9 @@ def test_the_terminal_belongs_to_a_debugger(tmp_path):
         pending = stack.enter_context(ThreadPoolExecutor()).submit(get, proxy, "/debug", mark)
         stack.callback(terminal.process.kill)
         terminal.wait_for(r"\(Pdb\)")
+        # Python loses a Ctrl-C that comes between its prompt and its wait for input.
+        status = Path("/proc", terminal.wait_for(r"pid: (\d+)\r")[1], "status")
+        until(lambda: "S (sleeping)" in status.read_text())
         terminal.type("\x03")
         terminal.wait_for(r"KeyboardInterrupt[-\s]+\(Pdb\)")
         terminal.type("!answer = 'changed'\ncontinue\n")

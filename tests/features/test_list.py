@@ -62,5 +62,5 @@ def test_each_call_of_a_part_fits_its_parameters(nodes):
 
 def test_a_part_of_a_missing_feature_is_an_error_for_users(monkeypatch):
     monkeypatch.setattr(features, "FEATURES", {})
-    with pytest.raises(ConfigError, match="lacks the feature 'mixer'"):
+    with pytest.raises(ConfigError, match="the feature 'mixer' is missing"):
         load_part("mixer", "filter")

@@ -83,6 +83,10 @@ def test_no_gateway_serves_an_ingress_of_nginx(meshd_without):
     assert json.loads(explained.stdout)["verdict"] == "no-listener"
 
 
-def test_a_rollout_is_refused(meshd_without):
-    result = meshd_without("rollouts", "analyze mesh.yaml -o json", resource("Rollout", "web", "{}"))
-    assert errors_of(result) == {("Rollout default/web", "IST0106")}
+@pytest.mark.parametrize(("service", "status"), [("web", 403), ("other", 0)])
+def test_a_rollout_refuses_the_requests_to_its_service(meshd_without, service, status):
+    text = WEB + resource("Rollout", "release", f"{{service: {service}}}")
+    errors = errors_of(meshd_without("rollouts", "analyze mesh.yaml -o json", text))
+    assert ("Rollout default/release", "IST0106") in errors
+    words = "explain GET http://web:9080/ --mode inbound --labels app=web -f mesh.yaml -o json"
+    assert json.loads(meshd_without("rollouts", words, text).stdout)["status"] == status

@@ -8,7 +8,7 @@ from meshd.features import FEATURES
 
 PACKAGE = Path(__file__).parents[2] / "meshd"
 
-# The modules of a feature follow the rules for these parts of the core.
+# The modules of a feature follow the rules of these keys of `PARTS` in tests/test_layers.py.
 FEATURE_PARTS = {
     "up": "app",
     "up.cli": "cli",

@@ -169,6 +169,7 @@ UNSUPPORTED_PROTECTIONS: frozenset[tuple[str, str]] = frozenset(
         ("rbac.istio.io", "RbacConfig"),
         ("install.istio.io", "IstioOperator"),
         *(() if "mixer" in FEATURES else ((MIXER, "rule"),)),
+        *(() if "rollouts" in FEATURES else ((MESHD, "Rollout"),)),
     }
 )
 """Other kinds that can refuse requests. They are kept as plain data, so that proxies refuse what they select."""

@@ -86,6 +86,6 @@ def unserved_ingresses(documents: Sequence[Document], config: MeshConfig) -> Con
     for document in documents:
         if document.kind == "Ingress" and nginx_controller(document, classes, config) is not None:
             unsupported[document.namespace, document.name] = (
-                UnsupportedPart(("spec",), "an Ingress of ingress-nginx"),
+                UnsupportedPart(("spec",), "the Ingress (the feature `nginx` is missing)"),
             )
     return Conversion(additions=NginxIngresses(unsupported=unsupported))

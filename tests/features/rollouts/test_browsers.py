@@ -18,6 +18,7 @@ from meshd.proxy.http.router import CompiledVirtualHost
 from tests.support.builders.compiled import GATEWAY, compiled
 from tests.support.builders.documents import documents
 from tests.support.builders.resources import app_service, http_gateway, joined, resource
+from tests.support.features import needs_features
 from tests.support.mesh import nginx
 
 STABLE, NEW = "rollout_stable", "rollout_canary"
@@ -146,6 +147,7 @@ def test_http_and_https_have_a_cookie_each():
     assert versions(site(gateway=HTTPS), PAGE, cookie_of(NEW)) == BY_SHARE
 
 
+@needs_features("nginx")
 @pytest.mark.parametrize("pages", ["/shop(/|$)(.*)", "/shop(/.*)?$", "/shop", "/?(.*)", "/()(.*)"])
 @pytest.mark.parametrize("api", ["/shop/api(/|$)(.*)", "/(shop/api|login)/(.*)"])
 def test_an_old_tab_also_stays_if_the_paths_are_regular_expressions(pages, api):

@@ -16,7 +16,7 @@ from meshd.config.kinds.security import DRY_RUN, Action, AuthorizationPolicy
 from meshd.config.model.ambient import SETTING
 from meshd.config.model.gateway_api.annotations import GATEWAY_NAME
 from meshd.config.model.gateway_api.infrastructure import OLD_NAME_LABEL
-from meshd.config.model.hosts import DOMAIN, service_host
+from meshd.config.model.hosts import DOMAIN, resolve, service_host
 from meshd.config.model.resource import selector_labels
 from meshd.config.model.unsupported.envoy_values import FIRST_ERROR_STATUS
 from meshd.config.model.unsupported.parts import (
@@ -199,7 +199,16 @@ def _is_permissive(settings: Any) -> bool:
 
 def unsupported_mixer_rule(document: Document, targets: Targets) -> Iterator[UnsupportedPart]:
     """A rule of Istio 1.4. Its handlers could refuse any request in its namespace."""
-    yield UnsupportedPart(("spec",), "the rule", selections=targets.select(document, POLICY_DIRECTIONS, Chains()))
+    selections = targets.select(document, POLICY_DIRECTIONS, Chains())
+    yield UnsupportedPart(("spec",), "the rule (the feature `mixer` is missing)", selections=selections)
+
+
+def unsupported_rollout(document: Document, _targets: Targets) -> Iterator[UnsupportedPart]:
+    """A Rollout. Without it, a version that has failed would get requests again."""
+    service = look_up_text(document.resource.get("spec", "service")) or document.name
+    clusters = Clusters(service=resolve(service, document.namespace))
+    selections = (Selection(Workloads(document.namespace), INBOUND, clusters),)
+    yield UnsupportedPart(("spec",), "the release (the feature `rollouts` is missing)", selections=selections)
 
 
 def unsupported_rbac(document: Document, _targets: Targets) -> Iterator[UnsupportedPart]:

@@ -9,7 +9,7 @@ import attrs
 
 from meshd.config.extensions.registry import ACCESS_KINDS
 from meshd.config.kinds.fields import UntypedResource
-from meshd.config.kinds.registry import APPS, CORE, EXTENSIONS, MIXER, NETWORKING, SECURITY, is_attached_kind
+from meshd.config.kinds.registry import APPS, CORE, EXTENSIONS, MESHD, MIXER, NETWORKING, SECURITY, is_attached_kind
 from meshd.config.model.unsupported import envoy_filters, policies
 from meshd.config.model.unsupported.parts import (
     Selection,
@@ -41,8 +41,9 @@ _FINDERS_BY_KIND: Final[Mapping[tuple[str, str], Callable[[Document, Targets], I
     ("rbac.istio.io", "ClusterRbacConfig"): policies.unsupported_rbac,
     ("rbac.istio.io", "RbacConfig"): policies.unsupported_rbac,
     ("install.istio.io", "IstioOperator"): policies.unsupported_installation,
-    # It is plain data only without the feature.
+    # These two are plain data only without their features.
     (MIXER, "rule"): policies.unsupported_mixer_rule,
+    (MESHD, "Rollout"): policies.unsupported_rollout,
     # Documents of these kinds are plain data only if they are substitutes.
     **dict.fromkeys((*POLICIES, (NETWORKING, "Sidecar"), (CORE, "ConfigMap")), policies.unsupported_invalid_resource),
 }

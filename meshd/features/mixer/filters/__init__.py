@@ -1,6 +1,4 @@
 """The rules of Istio 1.4's Mixer as filters and observers, with their adapters.
 
 ``attributes.py`` has the attributes of requests, ``adapters.py`` the adapters, and ``filter.py`` the filter.
-
-The loggers are below ``meshd.policy``, so that the level of ``filter`` at the admin page ``/logging`` applies to them.
 """

@@ -54,6 +54,7 @@ DIRECT_RESPONSE: Final = b"istio.policy.v1beta1.DirectHttpResponse"
 ADAPTER_FAILED: Final = "an external Mixer adapter did not respond correctly"
 _COOKIES: Final = b"set-cookie"
 
+# The admin page `/logging` finds the loggers of filters by this prefix.
 _log = logging.getLogger("meshd.policy.mixer.grpc")
 
 

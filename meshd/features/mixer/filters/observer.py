@@ -30,6 +30,7 @@ from meshd.telemetry.observers import Observe, Observer, ObserverContext
 
 KINDS: Final[Mapping[str, str]] = {"COUNTER": "counter", "GAUGE": "gauge", "DISTRIBUTION": "histogram"}
 LEVELS: Final = ("info", "warn", "error")
+# The admin page `/logging` finds the loggers of filters by this prefix.
 _log = logging.getLogger("meshd.policy.mixer.observer")
 
 Report = Callable[[FinishedRequestAttributes], None]

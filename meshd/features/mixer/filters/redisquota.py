@@ -38,6 +38,7 @@ MAX_KEY_SIZE: Final = 200
 """The maximum length in bytes of dimensions in a key, because clients can choose them. Longer ones are replaced by their
 hash."""
 
+# The admin page `/logging` finds the loggers of filters by this prefix.
 _log = logging.getLogger("meshd.policy.mixer.redisquota")
 
 FIXED_WINDOW: Final = Script("""

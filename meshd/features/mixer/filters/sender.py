@@ -44,6 +44,7 @@ from meshd.units import MIB, SECONDS
 LOG_INTERVAL: Final = 60 * SECONDS
 """The minimum time between two log lines about one adapter."""
 
+# The admin page `/logging` finds the loggers of filters by this prefix.
 _log = logging.getLogger("meshd.policy.mixer.sender")
 
 Deliver = Callable[[Exchange, Sequence[bytes]], Awaitable[str]]
