@@ -13,6 +13,7 @@ from functools import partial
 
 import attrs
 
+from meshd.net.log_levels import is_logged
 from meshd.net.timers import Timers
 
 BURST = 10
@@ -62,9 +63,9 @@ class LogLimit:
         Returns:
             Whether the message was written.
         """
-        if not logger.isEnabledFor(level):
+        if not is_logged(logger, level):
             return False
-        if not logger.isEnabledFor(logging.DEBUG):
+        if not is_logged(logger, logging.DEBUG):
             key = (logger, message, *kind.values())
             count = self._counts.get(key)
             if count is None:

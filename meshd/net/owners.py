@@ -8,7 +8,7 @@ A bug is an exception that no code expects. ``report_bug`` logs and counts it, a
 
 A task without one of these fails together with the code that opened its nursery.
 
-As with a logger, code finds the ``Problems`` of its process without an argument, because a bug can be anywhere.
+As with a logger, code finds the ``Problems`` of its program without an argument, because a bug can be anywhere.
 """
 
 from __future__ import annotations
@@ -17,9 +17,9 @@ import logging
 import math
 import os
 import traceback
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
-from contextvars import ContextVar
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar, copy_context
 from enum import StrEnum
 from types import TracebackType
 from typing import Final, NamedTuple, NoReturn, Protocol, Self, TypeVar, TypeVarTuple
@@ -82,7 +82,7 @@ class _Problem(NamedTuple):
 
 
 class Problems:
-    """The current problems of one process."""
+    """The current problems of one process, or of one program in it."""
 
     def __init__(self) -> None:
         self.on_bug: list[Callable[[BaseException], object]] = []
@@ -91,6 +91,20 @@ class Problems:
         self._bug_counts: dict[str, int] = {}
         self._published: dict[tuple[ProblemKind, str], str] = {}
         self._changed = trio.Event()
+        self._programs: list[Problems] = []
+
+    @contextmanager
+    def separate(self) -> Iterator[None]:
+        """Give the current task, and all that it starts, its own problems. They include those of the process."""
+        own = Problems()
+        own._problems = dict(self._problems)
+        self._programs.append(own)
+        token = OWN_PROBLEMS.set(own)
+        try:
+            yield
+        finally:
+            OWN_PROBLEMS.reset(token)
+            self._programs.remove(own)
 
     def set(self, kind: ProblemKind, resource: str, text: str, *, ttl: float = math.inf) -> None:
         """Report a problem for ``ttl`` seconds, or end it with "". Clients must not be able to choose ``resource``."""
@@ -99,6 +113,8 @@ class Problems:
             self._problems[kind, resource] = _Problem(text, _now() + ttl)
         if text != (before.text if before else ""):
             self._changed.set()
+        for each in self._programs:
+            each.set(kind, resource, text, ttl=ttl)
 
     def current(self) -> dict[tuple[ProblemKind, str], str]:
         """The text of each problem, by kind and resource."""
@@ -117,9 +133,17 @@ class Problems:
         count = self._bug_counts[location] = self._bug_counts[location] + 1 if earlier else 1
         # The message of the exception is left out, because it may contain a request or a secret.
         self.set(ProblemKind.BUG, location, earlier or f"{subject}: {location}", ttl=BUG_TTL)
-        for callback in self.on_bug:
-            callback(error)
+        for each in (self, *self._programs):
+            for callback in each.on_bug:
+                callback(error)
         return count
+
+    def add_lost_lines(self, log: str, count: int) -> None:
+        """See ``report_lost_lines``."""
+        self.set(ProblemKind.LOST_OUTPUT, log, f"{log}: its reader or disk does not accept them", ttl=LOST_LINES_TTL)
+        for each in (self, *self._programs):
+            for callback in each.on_lost_lines:
+                callback(log, count)
 
     async def publish(self, report_problem: Callable[[RuntimeProblem], None]) -> NoReturn:
         """Pass each change to a function. Only one task may do this."""
@@ -133,14 +157,14 @@ class Problems:
                 await self._changed.wait()
 
 
-SIMULATED_PROBLEMS: Final = ContextVar[Problems | None]("problems of a simulated process", default=None)
-"""Separates the programs that share the event loop of a test."""
+OWN_PROBLEMS: Final = ContextVar[Problems | None]("problems of a program", default=None)
+"""Separates the programs that share an event loop."""
 _PROBLEMS: Final = trio.lowlevel.RunVar[Problems]("problems of the process")
 
 
 def process_problems() -> Problems:
-    """The problems of this process. Outside of the event loop's thread, nobody reads the result."""
-    if (problems := SIMULATED_PROBLEMS.get()) is not None:
+    """The problems of the running program. Outside of the event loop's thread, nobody reads the result."""
+    if (problems := OWN_PROBLEMS.get()) is not None:
         return problems
     try:
         return _PROBLEMS.get()
@@ -184,10 +208,7 @@ def report_resource_bug(error: Exception, name: str) -> None:
 
 def report_lost_lines(log: str, count: int) -> None:
     """Count the lines that a log has dropped, and show this in ``meshd check``."""
-    problems = process_problems()
-    problems.set(ProblemKind.LOST_OUTPUT, log, f"{log}: its reader or disk does not accept them", ttl=LOST_LINES_TTL)
-    for callback in problems.on_lost_lines:
-        callback(log, count)
+    process_problems().add_lost_lines(log, count)
 
 
 class Contained:
@@ -233,12 +254,17 @@ def abort_owner(owner: Abortable | None, error: Exception, name: str) -> None:
 
 def call_soon(callback: Callable[[], object], owner: Abortable) -> None:
     """Call a function in the next round of the event loop. Trio itself would end the process after a bug in it."""
+    context = copy_context()
 
     def call() -> None:
-        with Contained(Owner.CONNECTION, name_of(callback), owner.abort):
-            callback()
+        context.run(_call_contained, callback, owner)
 
     trio.lowlevel.current_trio_token().run_sync_soon(call)
+
+
+def _call_contained(callback: Callable[[], object], owner: Abortable) -> None:
+    with Contained(Owner.CONNECTION, name_of(callback), owner.abort):
+        callback()
 
 
 def internal_error() -> ConnectionLost:

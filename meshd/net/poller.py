@@ -2,7 +2,8 @@
 
 ``trio.lowlevel.wait_readable`` registers a socket with the kernel for every wait. ``EdgePoller`` registers a socket
 once, edge-triggered, in an epoll of its own (measured: 1.4 times as many requests as with
-``trio.socket``). A socket is registered with an ``EventCallback``, which runs outside of any task.
+``trio.socket``). A socket is registered with an ``EventCallback``, which runs outside of any task, with
+the context variables of the code that registered it.
 
 *Waiting.* When events arrive one by one, the processor's caches are cold at each wake-up, and a round of Trio's loop
 costs as much as the system calls. So a process whose tasks all wait sleeps in ``EdgePoller.wait``, which
@@ -30,6 +31,7 @@ import select
 import socket
 from collections import deque
 from collections.abc import Callable
+from contextvars import Context, copy_context
 from typing import Final, Protocol
 
 import trio
@@ -167,12 +169,12 @@ class EdgePoller:
         self._epoll = select.epoll()  # type: ignore[attr-defined, unused-ignore]
         self._poll = self._epoll.poll
         self._now: Callable[[], float] = trio.current_time
-        self._callbacks: dict[int, EventCallback] = {}
+        self._callbacks: dict[int, tuple[Context, EventCallback]] = {}
 
     def register(self, sock: socket.socket, wake: EventCallback) -> None:
         fd = sock.fileno()
         self._epoll.register(fd, READ_EVENTS)
-        self._callbacks[fd] = wake
+        self._callbacks[fd] = (copy_context(), wake)
 
     def unregister(self, sock: socket.socket) -> None:
         fd = sock.fileno()
@@ -251,12 +253,16 @@ class EdgePoller:
             timeout = max(0.0, min(timeout, self._next_brief_deadline() - self._now()))
         events: list[tuple[int, int]] = self._poll(timeout, EVENTS_PER_POLL)
         for fd, flags in events:
-            wake = callbacks.get(fd)
+            entry = callbacks.get(fd)
+            if entry is None:
+                is_handled = False
+                continue
+            context, wake = entry
             try:
-                if wake is None or not wake(flags):
+                if not context.run(wake, flags):
                     is_handled = False
             except Exception as error:  # noqa: BLE001
-                _abort_connection(wake, error)
+                context.run(_abort_connection, wake, error)
                 is_handled = False
         while self._brief_waits and self._next_brief_deadline() <= self._now():
             self._brief_waits.popleft().fire()
@@ -294,7 +300,7 @@ class LevelPoller:
         self.delayed_sends: DelayedSends | None = immediate_sends
         self.timers = Timers()
         # A socket has at most one running wait of each kind.
-        self._callbacks: dict[socket.socket, EventCallback] = {}
+        self._callbacks: dict[socket.socket, tuple[Context, EventCallback]] = {}
         self._watched: set[tuple[socket.socket, int]] = set()
         self._nursery: trio.Nursery | None = None
         self._pending: list[tuple[socket.socket, int]] = []
@@ -302,7 +308,7 @@ class LevelPoller:
         self._end_check: Timer | None = None
 
     def register(self, sock: socket.socket, wake: EventCallback) -> None:
-        self._callbacks[sock] = wake
+        self._callbacks[sock] = (copy_context(), wake)
         self.rearm(sock, READABLE)
 
     def unregister(self, sock: socket.socket) -> None:
@@ -379,18 +385,20 @@ class LevelPoller:
         return READABLE
 
     def _dispatch(self, sock: socket.socket, flags: int, error: OSError | None = None) -> None:
-        wake = self._callbacks.get(sock)
-        if wake is not None:
+        entry = self._callbacks.get(sock)
+        if entry is not None:
+            context, wake = entry
             try:
-                wake(flags, error)
+                context.run(wake, flags, error)
             except Exception as bug:  # noqa: BLE001
-                _abort_connection(wake, bug)
+                context.run(_abort_connection, wake, bug)
 
 
 def _abort_connection(method: object, error: Exception) -> None:
     """Abort the object of a method that has failed. Not at once, because Trio may be about to wait."""
     owner = getattr(method, "__self__", None)
-    trio.lowlevel.current_trio_token().run_sync_soon(abort_owner, owner, error, name_of(method))
+    context = copy_context()
+    trio.lowlevel.current_trio_token().run_sync_soon(context.run, abort_owner, owner, error, name_of(method))
 
 
 def make_poller() -> Poller:

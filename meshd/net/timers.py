@@ -15,6 +15,7 @@ from __future__ import annotations
 import heapq
 import math
 from collections.abc import Callable
+from contextvars import copy_context
 from itertools import count
 from typing import Final
 
@@ -37,10 +38,12 @@ def next_tick(interval: float) -> float:
 class Timer:
     """One pending call. Created by ``Timers.at``."""
 
-    __slots__ = ("_callback", "_failures", "_owner", "_timers", "deadline")
+    __slots__ = ("_callback", "_context", "_failures", "_owner", "_timers", "deadline")
 
     def __init__(self, deadline: float, callback: Callable[[], None], owner: Abortable | None = None) -> None:
         self._owner = owner
+        self._context = copy_context()
+        """The sidecars of a process share the timers of its poller, but not their logs and problems."""
         self._failures = 0
         self._timers: Timers | None = None
         """The owner of the heap, when the timer has entered it."""
@@ -59,6 +62,9 @@ class Timer:
 
     def fire(self) -> None:
         """Make the call now, unless it was cancelled. Only for the owner of the timer."""
+        self._context.run(self._call)
+
+    def _call(self) -> None:
         callback, self._callback = self._callback, None
         owner, self._owner = self._owner, None
         if callback is None:

@@ -25,7 +25,7 @@ from meshd.errors import ConnectionLost, MeshdError
 from meshd.net.abc import Connection, Listener, Network, QueueingListener, Resolver
 from meshd.net.address import Address
 from meshd.net.memory import MemoryNetwork, Wire
-from meshd.net.owners import SIMULATED_PROBLEMS, Problems
+from meshd.net.owners import OWN_PROBLEMS, Problems
 from meshd.net.timers import Timers
 
 P = TypeVar("P", bound=Program)
@@ -182,7 +182,7 @@ class Process(Generic[P]):
     async def _run(self, run: _Run[P]) -> None:
         host = self._host
         timers, problems = Timers(), Problems()
-        SIMULATED_PROBLEMS.set(problems)
+        OWN_PROBLEMS.set(problems)
         bugs: list[BaseException] = []
         problems.on_bug.append(bugs.append)
         deps = ProcessDependencies(

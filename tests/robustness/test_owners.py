@@ -11,7 +11,7 @@ import trio
 from meshd.agent.node_svids import NodeKeys
 from meshd.app.control.pipeline import ConfigPipeline
 from meshd.errors import BUG, MeshdError, first_error
-from meshd.net.owners import SIMULATED_PROBLEMS, name_of
+from meshd.net.owners import OWN_PROBLEMS, name_of
 from meshd.net.timers import Timers
 from meshd.testing import echo, respond, run_mesh
 from tests.robustness.failed_parts.mesh import open_failing_mesh
@@ -85,7 +85,7 @@ class Injector(trio.abc.Instrument):
         monkeypatch.setattr(Timers, "at", at)
 
     def is_wanted(self, kind, task):
-        problems = task.context.get(SIMULATED_PROBLEMS)
+        problems = task.context.get(OWN_PROBLEMS)
         if problems is None or task in self.spared:
             return False
         self.kinds.add(kind)

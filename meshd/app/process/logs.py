@@ -5,21 +5,41 @@ from __future__ import annotations
 import json
 import logging
 import sys
-from collections.abc import Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from contextvars import ContextVar
 from datetime import UTC, datetime
 from functools import partial
 from typing import TextIO
 
+import attrs
+
 from meshd.app.process import journal
 from meshd.app.process.signals import RedirectedStreams, survive_log_rotation
 from meshd.app.settings import Logging
+from meshd.net.log_levels import OWN_LEVELS, effective_level, find_level
 from meshd.text import printable
 
 _STANDARD = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime"}
 _PRIORITIES = {logging.DEBUG: journal.DEBUG, logging.INFO: journal.INFO, logging.WARNING: journal.WARNING}
 
 _CONFIGURATION: dict[str, object] = {}
-"""The fields that ``_add_fields`` adds to every line. A process has one log and one configuration."""
+"""The fields that ``_add_fields`` adds to every line of the process's log."""
+
+
+@attrs.frozen(eq=False)
+class _OwnLog:
+    """The log of a program that shares its process."""
+
+    write: Callable[[str], object]
+    formatter: logging.Formatter
+    levels: dict[str, int] = attrs.field(factory=dict)
+    fields: dict[str, object] = attrs.field(factory=dict)
+
+
+_OWN_LOG = ContextVar[_OwnLog | None]("log of a program", default=None)
+_LEVELS: list[dict[str, int]] = []
+"""The levels of the process, and then those of each ``_OwnLog``. Empty without such a log."""
 
 
 def extra_fields(record: logging.LogRecord) -> dict[str, object]:
@@ -91,14 +111,19 @@ class LogHandler(logging.StreamHandler[TextIO]):
 
     def emit(self, record: logging.LogRecord) -> None:
         self._files.follow()
-        super().emit(record)
+        own = _OWN_LOG.get()
+        if own is None:
+            if not _LEVELS or record.levelno >= find_level(_LEVELS[0], record.name):
+                super().emit(record)
+        elif record.levelno >= effective_level(record.name):
+            own.write(own.formatter.format(record) + "\n")
 
 
 def set_up(settings: Logging, stream: TextIO | None = None, *, always: Mapping[str, object] | None = None) -> None:
     """Write the program's log to ``stream`` (stderr). Every line gets the fields of ``always``."""
     survive_log_rotation()
     handler = LogHandler(stream)
-    handler.setFormatter(JsonFormatter() if settings.format == "json" else TextFormatter())
+    handler.setFormatter(_make_formatter(settings))
     handler.addFilter(partial(_add_fields, dict(always or {})))
     _CONFIGURATION.clear()
     root = logging.getLogger()
@@ -107,19 +132,64 @@ def set_up(settings: Logging, stream: TextIO | None = None, *, always: Mapping[s
     set_level(settings.level)
 
 
+def _make_formatter(settings: Logging) -> logging.Formatter:
+    return JsonFormatter() if settings.format == "json" else TextFormatter()
+
+
+@contextmanager
+def own_log(settings: Logging, write: Callable[[str], object]) -> Iterator[None]:
+    """Give the current task, and all that it starts, a log with its own levels. ``write`` must not block."""
+    own = _OwnLog(write, _make_formatter(settings))
+    if not _LEVELS:
+        _LEVELS.append({"meshd": effective_level("meshd")})
+    _LEVELS.append(own.levels)
+    log_token, levels_token = _OWN_LOG.set(own), OWN_LEVELS.set(own.levels)
+    try:
+        set_level(settings.level)
+        yield
+    finally:
+        OWN_LEVELS.reset(levels_token)
+        _OWN_LOG.reset(log_token)
+        names = set(own.levels)
+        own.levels.clear()
+        _LEVELS[:] = filter(None, _LEVELS)
+        _lower_loggers(names)
+        if len(_LEVELS) == 1:
+            _LEVELS.clear()
+
+
 def set_level(level: str) -> None:
     """Set the log level of meshd. Those of single modules may follow, as in ``info,meshd.agent:debug``."""
+    own = _OWN_LOG.get()
     for each in level.split(","):
         name, _, value = each.rpartition(":")
-        logging.getLogger(name or "meshd").setLevel(value.upper())
+        if own is None:
+            logging.getLogger(name or "meshd").setLevel(value.upper())
+        else:
+            own.levels[name or "meshd"] = logging.getLevelNamesMapping()[value.upper()]
+    if own is not None:
+        _lower_loggers(set())
+
+
+def _lower_loggers(former: set[str]) -> None:
+    """Give each logger the lowest level that a program wants. ``former``: loggers that may need no level any longer."""
+    wanted = {name for levels in _LEVELS for name, level in levels.items() if level}
+    for name in former.union(*_LEVELS):
+        lowest = min(find_level(levels, name) for levels in _LEVELS)
+        logging.getLogger(name).setLevel(lowest if name in wanted else logging.NOTSET)
 
 
 def set_config_version(version: str) -> None:
     """Add the version of the current configuration to every line from now on."""
     # `meshd proxy-status` and `meshd history` show the same version.
-    _CONFIGURATION["configuration"] = version[:12]
+    _current_fields()["configuration"] = version[:12]
+
+
+def _current_fields() -> dict[str, object]:
+    own = _OWN_LOG.get()
+    return _CONFIGURATION if own is None else own.fields
 
 
 def _add_fields(always: dict[str, object], record: logging.LogRecord) -> bool:
-    vars(record).update(_CONFIGURATION | always)
+    vars(record).update(_current_fields() | always)
     return True

@@ -46,8 +46,9 @@ from meshd.net.dns.resolver import SystemResolver
 from meshd.net.forward_proxy import ForwardProxy
 from meshd.net.handover import TransferableResources
 from meshd.net.log_limit import LogLimit
-from meshd.net.network import open_socket_network
+from meshd.net.network import SocketNetwork
 from meshd.net.owners import Contained, Owner, run_job
+from meshd.net.poller import Poller, make_poller
 from meshd.net.timers import Timers
 from meshd.net.writes import limit_writes
 
@@ -55,6 +56,7 @@ if TYPE_CHECKING:
     # Only a proxy with a control plane needs these.
     from meshd.agent.shared_parts import SharedParts
     from meshd.certs.x509.keygen import KeyMaker
+    from meshd.telemetry.logs.writer import Sink
 
 logger = logging.getLogger(__name__)
 
@@ -75,6 +77,16 @@ A control plane that starts after ten sidecars must find its port free.
 OFFSET_HINT = " (for ports that never change, set --port-offset 1000 or MESHD_SIDECAR_PORT_OFFSET=1000)"
 OFFSET_HINT_FLAGS = frozenset({"inbound", "outbound"})
 """Applications and firewalls depend on these two ports of a sidecar."""
+
+
+@attrs.frozen(eq=False)
+class SharedResources:
+    """What all programs of one process have in common."""
+
+    poller: Poller
+    wall_clock: Callable[[], float]
+    forwards: bool
+    """Whether the process is a server that connects for its clients, and not a command of its user."""
 
 
 @attrs.frozen
@@ -111,6 +123,10 @@ class ProcessDependencies:
     forward_proxy: ForwardProxy = ForwardProxy()
     port_access: PortAccess = PortAccess()
     shared_parts: SharedParts | None = None
+    output: Sink | None = None
+    """Takes the place of the standard streams for the access log."""
+    shared: SharedResources | None = None
+    """None in a simulated mesh."""
 
 
 class Program(Protocol):
@@ -238,33 +254,43 @@ async def _main(program: Program) -> None:
 async def open_dependencies(*, forwards: bool = False) -> AsyncIterator[ProcessDependencies]:
     """The real environment: the kernel's sockets, trio's clock, the system's random numbers.
 
-    ``forwards``: the process is a server that connects for its clients, and not a command of its user.
+    ``forwards``: see ``SharedResources``.
     """
+    # This is the only place that reads the system time. All other parts get it as an argument.
+    shared = SharedResources(make_poller(), time.time, forwards)  # noqa: TID251
+    # All other parts need the poller, so its crash ends the process.
+    async with trio.open_nursery() as poller_nursery:
+        await poller_nursery.start(shared.poller.run)
+        poller_nursery.start_soon(run_job, clock_jumps.watch, shared.wall_clock)
+        async with open_own_dependencies(shared) as deps:
+            yield attrs.evolve(deps, on_loaded=_collect_loaded)
+        poller_nursery.cancel_scope.cancel()
+
+
+@asynccontextmanager
+async def open_own_dependencies(shared: SharedResources) -> AsyncIterator[ProcessDependencies]:
+    """The environment of one program. Its timers and its listening sockets end with the block."""
     timers = Timers()
     resources = TransferableResources()
-    async with open_socket_network(resources, forwards=forwards) as network, trio.open_nursery() as timers_nursery:
-        # All other parts need the timers, so their crash ends the process.
+    # All other parts need the timers, so their crash ends the program.
+    async with trio.open_nursery() as timers_nursery:
         timers_nursery.start_soon(timers.run)
-        # This is the only place that reads the system time. All other parts get it as an argument.
-        wall_clock = time.time  # noqa: TID251
-        timers_nursery.start_soon(run_job, clock_jumps.watch, wall_clock)
         try:
-            rng = random.Random(os.urandom(16))
             yield ProcessDependencies(
-                network,
+                SocketNetwork(shared.poller, resources, forwards=shared.forwards),
                 timers,
-                rng,
-                wall_clock,
+                random.Random(os.urandom(16)),
+                shared.wall_clock,
                 key_maker=_SHARING.key_maker,
                 resources=resources,
                 on_ready=_begin_serving,
-                on_loaded=_collect_loaded,
                 listens=linux.is_listening,
                 listening_sockets=linux.listening_sockets,
                 may_bind=linux.may_bind,
                 max_open_files=open_files.current_limit(),
                 forward_proxy=ForwardProxy.read(os.environ, lambda address: _is_own_listener(resources, address)),
                 port_access=PortAccess.of_process(os.environ, LogLimit(timers)),
+                shared=shared,
             )
         finally:
             resources.close()

@@ -3,7 +3,7 @@
 ``sidecar.py`` and ``gateway.py`` are the two roles. ``start.py`` builds a ``Proxy`` for one of them, and
 ``lifecycle.py`` runs and stops it. A source in ``sources/`` provides the snapshots, ``applier.py`` applies them, and
 the data plane that ``modes.py`` has chosen carries the traffic. ``status.py`` holds what the proxy reports, and
-``reports.py`` has the header of each report.
+``reports.py`` has the header of each report. ``group.py`` runs several sidecars in one process.
 
 A machine runs many sidecars, so their memory and start time matter:
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterator
 
+from meshd.net.log_levels import is_logged
 from meshd.protocol.snapshot.matches import Direction
 from meshd.request.exchange import Exchange, client_address
 from meshd.telemetry.observers import Observer, Reader
@@ -18,7 +19,7 @@ DENIED = "rbac_access_denied_matched_policy["
 
 
 def _log_decisions(exchanges: Iterator[Exchange], _now: float) -> None:
-    if logger.isEnabledFor(logging.DEBUG):
+    if is_logged(logger, logging.DEBUG):
         for exchange in exchanges:
             if exchange.connection.direction is not Direction.OUTBOUND:
                 for line in _decision_lines(exchange):

@@ -36,7 +36,7 @@ from meshd.errors import ConfigError, DirectoryError, ProblemKind, StartError
 from meshd.net.owners import process_problems
 from meshd.protocol.messages.admin import RELAY
 from meshd.proxy.addresses import OwnConnections, ReservedNetwork
-from meshd.telemetry.logs.writer import FLUSH_INTERVAL, LogWriter, open_sink
+from meshd.telemetry.logs.writer import FLUSH_INTERVAL, LogWriter, Sink, open_sink
 from meshd.telemetry.metrics.expiry import SWEEP_INTERVAL, SeriesExpiry
 from meshd.telemetry.metrics.process import ProcessMetrics
 from meshd.telemetry.metrics.prometheus import Registry
@@ -92,7 +92,7 @@ def open_proxy(
             effective_limits(role.limits, settings, deps.max_open_files, mode.max_workers),
             registry=registry,
             bindings=role.reserved.bindings,
-            log_writer=_open_access_log(settings, mode),
+            log_writer=_open_access_log(settings, mode, deps.output),
             observers=(*observers, call_counter.observer),
             on_ejection=status.diagnostics.set_ejection,
             report_problem=status.diagnostics.set_problem,
@@ -142,13 +142,14 @@ def _close_unused(network: ReservedNetwork) -> None:
         listener.close()
 
 
-def _open_access_log(settings: ProxySettings, mode: Mode) -> LogWriter | None:
+def _open_access_log(settings: ProxySettings, mode: Mode, output: Sink | None) -> LogWriter | None:
     target = settings.logging.access_log
     if target == "off":
         return None
     # Workers have already collected their lines for an interval.
     interval = FLUSH_INTERVAL if mode.kind is ModeKind.LOCAL else 0.0
-    return LogWriter(open_sink(target), flush_interval=interval)
+    sink = output if target == "-" and output is not None else open_sink(target)
+    return LogWriter(sink, flush_interval=interval, error_sink=output)
 
 
 def _paths_for_filters(settings: ProxySettings, role: Role) -> dict[str, str]:

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from meshd.errors import ConfigError
+from meshd.net.log_levels import effective_level, given_level
 
 LEVELS: Final = ("debug", "info", "warning", "error", "critical")
 _NEAREST_LEVELS: Final = {"trace": "debug", "warn": "warning", "off": "critical"}
@@ -26,7 +27,7 @@ def active_levels() -> dict[str, str]:
 
 
 def _level(logger: str) -> str:
-    return str(logging.getLevelName(logging.getLogger(logger).getEffectiveLevel())).lower()
+    return str(logging.getLevelName(effective_level(logger))).lower()
 
 
 def changed_levels(query: Mapping[str, str], initial: str) -> str:
@@ -52,6 +53,6 @@ def changed_levels(query: Mapping[str, str], initial: str) -> str:
             raise ConfigError(f"the level must be one of {', '.join(LEVELS)}")
     levels = [wanted.get("default") or wanted.get("level") or _level("meshd")]
     for name, logger in LOGGERS.items():
-        if name in wanted or logging.getLogger(logger).level:
+        if name in wanted or given_level(logger):
             levels.append(f"{logger}:{wanted.get(name, 'notset' if 'level' in wanted else _level(logger))}")
     return ",".join(levels)

@@ -128,6 +128,30 @@ class _Descriptor:
         self._thread.close()
 
 
+@attrs.frozen(eq=False)
+class SharedSink:
+    """One program's use of a sink that the process owns. The programs write in turn, so that no lines are mixed."""
+
+    _sink: Sink
+    _prefix: bytes = b""
+    _turn: trio.Lock = attrs.field(factory=trio.Lock)
+
+    def with_prefix(self, prefix: str) -> SharedSink:
+        """The same sink for a program whose lines begin with this text."""
+        return SharedSink(self._sink, prefix.encode(), self._turn)
+
+    async def write(self, data: bytes) -> None:
+        lines = data.removesuffix(b"\n").replace(b"\n", b"\n" + self._prefix)
+        async with self._turn:
+            await self._sink.write(self._prefix + lines + b"\n")
+
+    def reopen(self) -> None:
+        pass
+
+    def close(self) -> None:
+        pass
+
+
 class _File(_Descriptor):
     """A log file that is opened for appending, and opened again after a rotation."""
 
@@ -209,10 +233,12 @@ class LogWriter:
     Args:
         sink: The destination of the lines.
         flush_interval: Maximum seconds that a line waits.
+        error_sink: Takes the place of ``/dev/stderr``.
     """
 
-    def __init__(self, sink: Sink, *, flush_interval: float = FLUSH_INTERVAL) -> None:
+    def __init__(self, sink: Sink, *, flush_interval: float = FLUSH_INTERVAL, error_sink: Sink | None = None) -> None:
         self._sink = sink
+        self._error_sink = error_sink
         self._flush_interval = flush_interval
         self.catch_up: Callable[[], None] = lambda: None
         """Called before the buffer is written or counted, because it may add more lines (``telemetry/observers.py``)."""
@@ -245,7 +271,7 @@ class LogWriter:
                 extra={"path": path},
             )
             return self
-        sink = _Descriptor(2) if path == "/dev/stderr" else _NamedFile(path)
+        sink = (self._error_sink or _Descriptor(2)) if path == "/dev/stderr" else _NamedFile(path)
         writer = self._files[path] = LogWriter(sink, flush_interval=self._flush_interval)
         if self._nursery is not None:
             self._nursery.start_soon(writer.run)

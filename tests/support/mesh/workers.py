@@ -22,7 +22,7 @@ from meshd.app.workers.program import Worker
 from meshd.app.workers.sockets import SharedListener, SharedNetwork
 from meshd.app.workers.supervisor import WorkerSupervisor
 from meshd.net.handover import BoundSocket, TransferableResources
-from meshd.net.owners import SIMULATED_PROBLEMS, Problems
+from meshd.net.owners import OWN_PROBLEMS, Problems
 from meshd.proxy.addresses import OwnConnections, ReservedNetwork
 from meshd.telemetry.metrics.prometheus import Registry
 
@@ -66,7 +66,7 @@ class InProcessWorker:
         supervisor_end = MemoryChannel(orders[0], reports[1])
         self.channel = MemoryChannel(reports[0], orders[1])
         self.handle.pid = os.getpid()
-        SIMULATED_PROBLEMS.set(Problems())
+        OWN_PROBLEMS.set(Problems())
         with closing(self.deps.resources):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self.handle._send_loop, supervisor_end)

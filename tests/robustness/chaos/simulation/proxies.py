@@ -21,7 +21,7 @@ from meshd.errors import first_error
 from meshd.net.address import Address
 from meshd.net.http.h2.state import DEFAULT_WINDOW
 from meshd.net.http.limits import HttpLimits
-from meshd.net.owners import SIMULATED_PROBLEMS, Problems
+from meshd.net.owners import OWN_PROBLEMS, Problems
 from meshd.proxy.addresses import Binding, Bindings
 from meshd.proxy.http.mirror import MirrorBuffer
 from meshd.proxy.tls.handshakes import TlsKeys
@@ -107,7 +107,7 @@ class Proxy:
         scenario = self._scenario
         self._sockets = sockets = _Sockets(self._network.for_proxy(self.host))
         _SOCKETS.set(sockets)
-        SIMULATED_PROBLEMS.set(Problems())
+        OWN_PROBLEMS.set(Problems())
         try:
             async with trio.open_nursery() as process_nursery:
                 running = await RunningProxy.start(
