@@ -35,6 +35,8 @@ class SidecarGroup:
     """The sidecars of this process."""
 
     _process: ProcessDependencies
+    _relief: str = ""
+    """What a user can do when the process is short of CPU time. ``meshd check`` shows it after the busiest service."""
     _started: int = attrs.field(default=0, init=False)
 
     async def run(
