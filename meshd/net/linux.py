@@ -24,6 +24,7 @@ from typing import Final
 
 from meshd.errors import StartError
 from meshd.net.address import Address, is_loopback
+from meshd.net.namespace import open_socket
 
 SO_ORIGINAL_DST = 80
 """Also ``IP6T_SO_ORIGINAL_DST``."""
@@ -178,7 +179,7 @@ def open_sock_diag() -> socket.socket:
         OSError: the system has no such sockets, or the process has no room for one.
     """
     if sys.platform == "linux":
-        return socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, SOCK_DIAG)
+        return open_socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, SOCK_DIAG)
     raise OSError("only Linux lists its sockets")
 
 
@@ -420,7 +421,7 @@ def open_address_monitor() -> socket.socket:
     if sys.platform == "linux":
         with ExitStack() as unless_bound:
             kind = socket.SOCK_RAW | socket.SOCK_NONBLOCK
-            monitor = unless_bound.enter_context(socket.socket(socket.AF_NETLINK, kind, _NETLINK_ROUTE))
+            monitor = unless_bound.enter_context(open_socket(socket.AF_NETLINK, kind, _NETLINK_ROUTE))
             monitor.bind((0, _ADDRESS_GROUPS))
             unless_bound.pop_all()
             return monitor
@@ -431,7 +432,7 @@ def attached_networks() -> list[str]:
     """The address of each interface with its prefix length, such as ``172.17.0.2/16``; [] if they are unknown."""
     networks: list[str] = []
     if sys.platform == "linux":
-        with suppress(OSError), socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _NETLINK_ROUTE) as kernel:
+        with suppress(OSError), open_socket(socket.AF_NETLINK, socket.SOCK_RAW, _NETLINK_ROUTE) as kernel:
             request = _INTERFACE_ADDRESS.pack(socket.AF_UNSPEC, 0)
             kernel.send(NETLINK_HEADER.pack(NETLINK_HEADER.size + len(request), _GET_ADDRESSES, DUMP, 1, 0) + request)
             for message in _receive_messages(kernel):

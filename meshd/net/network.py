@@ -36,6 +36,7 @@ from meshd.net.backlog import has_handshakes, refuse_new_clients
 from meshd.net.handover import BoundSocket, TransferableResources
 from meshd.net.keepalive import TCP_KEEPIDLE
 from meshd.net.linux import BIND_ADDRESS_NO_PORT, IS_LINUX, mark_forwarded
+from meshd.net.namespace import NAMESPACE, open_socket
 from meshd.net.owners import process_problems
 from meshd.net.poller import Poller, make_poller
 from meshd.net.queued import read_client
@@ -329,7 +330,7 @@ def _resolve(address: Address) -> tuple[socket.AddressFamily, tuple[str | int, .
 def _bind(
     family: socket.AddressFamily, name: tuple[str | int, ...], backlog: int | None, *, reuse_port: bool
 ) -> socket.socket:
-    sock = socket.socket(family, socket.SOCK_STREAM)
+    sock = open_socket(family, socket.SOCK_STREAM)
     try:
         sock.settimeout(0)
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -374,6 +375,8 @@ class SocketNetwork:
     ) -> None:
         self._poller = poller
         self._forwards = forwards
+        self.namespace = NAMESPACE.get()
+        """That of its creator, whoever calls it later."""
         self._resources = resources if resources is not None else TransferableResources()
 
     async def connect(self, address: Address, *, source: str = "") -> SocketConnection:
@@ -390,7 +393,7 @@ class SocketNetwork:
 
     async def _connect(self, address: Address, source: str) -> tuple[socket.socket, Address]:
         family, target = _sockaddr(address)
-        sock = socket.socket(family, socket.SOCK_STREAM)
+        sock = self.namespace.open_socket(family, socket.SOCK_STREAM)
         try:
             sock.settimeout(0)
             set_socket_options(sock)
@@ -505,7 +508,7 @@ def allows_foreign_sources() -> bool:
     Raises:
         OSError: the process has no room for a socket.
     """
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe, contextlib.suppress(OSError):
+    with open_socket(socket.AF_INET, socket.SOCK_DGRAM) as probe, contextlib.suppress(OSError):
         probe.bind((f"{IPV4_SOURCES.first_byte}.0.0.1", 0))
         # With `ip_nonlocal_bind`, only this step fails. It sends nothing.
         probe.connect(probe.getsockname())

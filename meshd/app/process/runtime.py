@@ -269,7 +269,7 @@ async def open_dependencies(*, forwards: bool = False) -> AsyncIterator[ProcessD
 
 @asynccontextmanager
 async def open_own_dependencies(shared: SharedResources) -> AsyncIterator[ProcessDependencies]:
-    """The environment of one program. Its timers and its listening sockets end with the block."""
+    """The environment of one program, in its ``NAMESPACE``. Its timers and its listening sockets end with the block."""
     timers = Timers()
     resources = TransferableResources()
     # All other parts need the timers, so their crash ends the program.
@@ -299,9 +299,9 @@ async def open_own_dependencies(shared: SharedResources) -> AsyncIterator[Proces
 
 def _is_own_listener(resources: TransferableResources, address: Address) -> bool:
     hosts = {each.sock.getsockname()[0] for each in resources.sockets if each.address.port == address.port}
-    if any(map(is_wildcard_host, hosts)) and (is_loopback(address.host) or address.host in linux.own_addresses()):
-        return True
-    return address.host in hosts
+    if not any(map(is_wildcard_host, hosts)):
+        return address.host in hosts
+    return is_loopback(address.host) or any(each.startswith(f"{address.host}/") for each in linux.attached_networks())
 
 
 async def _watch_signals(

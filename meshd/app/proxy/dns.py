@@ -20,6 +20,7 @@ from meshd.net.abc import Listener
 from meshd.net.address import Address, is_ip_literal, is_loopback, is_wildcard_host
 from meshd.net.dns.client import PORT, ResolvConf, read_resolv_conf
 from meshd.net.handover import BoundSocket
+from meshd.net.namespace import has_route, open_socket
 from meshd.protocol.snapshot.addresses import VIRTUAL_PREFIX, to_virtual_ipv6
 from meshd.proxy.dns.leases import AddressLeases
 from meshd.proxy.dns.records import Names
@@ -28,18 +29,6 @@ from meshd.proxy.engine import Engine
 from meshd.proxy.limits import DnsLimits
 
 logger = logging.getLogger(__name__)
-
-
-def has_route(host: str) -> bool:
-    """Whether this machine has a route to an address. Without one, a connection fails before it is captured."""
-    family = socket.AF_INET6 if ":" in host else socket.AF_INET
-    try:
-        with socket.socket(family, socket.SOCK_DGRAM) as probe:
-            # To connect a datagram socket sends nothing; it only selects the route.
-            probe.connect((host, PORT))
-    except OSError:
-        return False
-    return True
 
 
 @attrs.frozen
@@ -173,7 +162,7 @@ def _bind(address: Address) -> socket.socket:
     if not is_ip_literal(host):
         raise OSError(errno.EADDRNOTAVAIL, "host names are not supported")
     ipv6 = ":" in host
-    sock = socket.socket(socket.AF_INET6 if ipv6 else socket.AF_INET, socket.SOCK_DGRAM)
+    sock = open_socket(socket.AF_INET6 if ipv6 else socket.AF_INET, socket.SOCK_DGRAM)
     try:
         if ipv6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0 if host == "::" else 1)

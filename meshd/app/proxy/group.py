@@ -15,6 +15,7 @@ from meshd.app.process.runtime import ProcessDependencies, open_own_dependencies
 from meshd.app.settings import Logging
 from meshd.certs.x509.keygen import KeyMaker
 from meshd.errors import MeshdError, StartError, first_error
+from meshd.net.namespace import PROCESS_NAMESPACE, Namespace, using_namespace
 from meshd.net.owners import Contained, Owner, process_problems
 from meshd.telemetry.logs.writer import Sink
 
@@ -40,7 +41,12 @@ class SidecarGroup:
     _started: int = attrs.field(default=0, init=False)
 
     async def run(
-        self, name: str, sidecar: Callable[[ProcessDependencies], Awaitable[object]], output: SidecarOutput
+        self,
+        name: str,
+        sidecar: Callable[[ProcessDependencies], Awaitable[object]],
+        output: SidecarOutput,
+        *,
+        namespace: Namespace = PROCESS_NAMESPACE,
     ) -> MeshdError | None:
         """Run a sidecar until it returns or fails. The others continue in any case.
 
@@ -48,6 +54,7 @@ class SidecarGroup:
             name: For the message about a bug.
             sidecar: The ``run`` of a ``Program``.
             output: Its logs.
+            namespace: Where its sockets belong.
 
         Returns:
             Why it has failed. The caller reports this, and decides whether it starts again.
@@ -56,7 +63,12 @@ class SidecarGroup:
         assert shared is not None, "a simulated mesh has its own machines"
         failure: MeshdError | None = None
         contained = Contained(Owner.RESOURCE, f"the sidecar {name}")
-        with logs.own_log(output.settings, output.write_log), process_problems().separate(), contained:
+        with (
+            logs.own_log(output.settings, output.write_log),
+            process_problems().separate(),
+            using_namespace(namespace),
+            contained,
+        ):
             try:
                 async with open_own_dependencies(shared) as own:
                     await sidecar(attrs.evolve(own, key_maker=self._choose_key_maker(), output=output.access_log))

@@ -11,6 +11,7 @@ import attrs
 
 from meshd.app.settings import ControlAccess
 from meshd.errors import StartError
+from meshd.net.namespace import open_socket
 
 
 @attrs.frozen
@@ -24,7 +25,7 @@ class ControlRoute:
 
 
 def _source_address(family: socket.AddressFamily, target: tuple[Any, ...]) -> str:
-    with socket.socket(family, socket.SOCK_DGRAM) as probe:
+    with open_socket(family, socket.SOCK_DGRAM) as probe:
         # To connect a datagram socket sends nothing; it only selects the route.
         probe.connect(target)
         return str(probe.getsockname()[0])

@@ -12,14 +12,18 @@ from __future__ import annotations
 import os
 import socket
 from collections.abc import Awaitable, Callable, Iterable
+from contextlib import closing
 from functools import partial
 from pathlib import Path
 
 import attrs
 import trio
 
-from meshd.net.address import is_ip_literal
-from meshd.net.dns.message import Kind, is_response_to, is_server_failure, make_query, min_ttl
+from meshd.errors import ConnectionLost
+from meshd.net.abc import Connection, Network
+from meshd.net.address import Address, is_ip_literal
+from meshd.net.dns.message import HEADER, Kind, is_response_to, is_server_failure, make_query, min_ttl
+from meshd.net.namespace import NAMESPACE, open_socket
 
 MAX_SERVERS = 3
 """resolv.conf(5), MAXNS: the number of servers that other programs use."""
@@ -53,11 +57,7 @@ class ResolvConf:
 
 def read_resolv_conf(file: Path = RESOLV_CONF, hostname: str = "") -> ResolvConf:
     """Read the file. A missing file counts as an empty one. For ``hostname`` see ``parse_resolv_conf``."""
-    try:
-        text = file.read_text(encoding="utf-8", errors="replace")
-    except OSError:
-        text = ""
-    return parse_resolv_conf(text, hostname)
+    return parse_resolv_conf(NAMESPACE.get().read_file(file), hostname)
 
 
 def parse_resolv_conf(text: str, hostname: str = "") -> ResolvConf:
@@ -151,7 +151,7 @@ async def query_udp(server: str, query: bytes, *, port: int = PORT) -> bytes:
     """
     family = socket.AF_INET6 if ":" in server else socket.AF_INET
     try:
-        with trio.socket.socket(family, socket.SOCK_DGRAM) as sock:
+        with trio.socket.from_stdlib_socket(open_socket(family, socket.SOCK_DGRAM)) as sock:
             await sock.connect((server, port))
             await sock.send(query)
             while True:
@@ -161,6 +161,33 @@ async def query_udp(server: str, query: bytes, *, port: int = PORT) -> bytes:
                     return message
     except OSError:
         return b""
+
+
+async def query_tcp(network: Network, server: str, query: bytes, *, port: int = PORT) -> bytes:
+    """A ``SendQuery`` over TCP; b"" after a failure."""
+    try:
+        with closing(await network.connect(Address(server, port))) as connection:
+            await connection.send(len(query).to_bytes(2) + query)
+            message = await read_message(connection, max_size=0xFFFF)
+    except (ConnectionLost, trio.ClosedResourceError):
+        return b""
+    return message if is_response_to(message, query) else b""
+
+
+async def read_message(connection: Connection, max_size: int = MAX_MESSAGE_SIZE) -> bytes:
+    """The next message over TCP. b"" at the end of the connection, and for messages longer than ``max_size``."""
+    data = b""
+    while len(data) < 2 or len(data) < 2 + int.from_bytes(data[:2], "big"):
+        piece = await connection.receive()
+        if not piece:
+            return b""
+        data += piece
+        if len(data) >= 2 and not HEADER.size <= int.from_bytes(data[:2], "big") <= max_size:
+            return b""
+    end = 2 + int.from_bytes(data[:2], "big")
+    if data[end:]:
+        connection.unread(data[end:])
+    return data[2:end]
 
 
 def search_list_names(name: str, resolv: ResolvConf) -> tuple[str, ...]:

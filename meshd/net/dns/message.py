@@ -11,6 +11,7 @@ from __future__ import annotations
 import ipaddress
 import struct
 from enum import IntEnum
+from typing import NamedTuple
 
 import attrs
 
@@ -226,12 +227,38 @@ def min_ttl(message: bytes) -> int | None:
     Raises:
         ValueError: the response is invalid.
     """
+    records = _read_answers(message)
+    has_addresses = any(each.kind != Kind.CNAME for each in records)
+    return min(each.ttl for each in records) if has_addresses else None
+
+
+def read_addresses(message: bytes) -> tuple[str, ...]:
+    """The addresses in a response.
+
+    Raises:
+        ValueError: the response is invalid.
+    """
+    return tuple(str(ipaddress.ip_address(each.data)) for each in _read_answers(message) if each.kind != Kind.CNAME)
+
+
+def is_truncated(message: bytes) -> bool:
+    """Whether a response lacks records, which a query over TCP would get."""
+    return bool(HEADER.unpack_from(message)[1] & TRUNCATED)
+
+
+class _Answer(NamedTuple):
+    kind: int
+    ttl: int
+    data: bytes
+
+
+def _read_answers(message: bytes) -> list[_Answer]:
+    """The addresses and aliases in a response."""
     *_, questions, answer_count, _, _ = HEADER.unpack_from(message)
     offset = HEADER.size
     for _ in range(questions):
         offset = _skip_name(message, offset) + 4
-    ttls: list[int] = []
-    has_addresses = False
+    answers = []
     for _ in range(answer_count):
         offset = _skip_name(message, offset)
         if offset + _RECORD.size > len(message):
@@ -239,10 +266,9 @@ def min_ttl(message: bytes) -> int | None:
         kind, _, ttl, size = _RECORD.unpack_from(message, offset)
         offset += _RECORD.size + size
         if kind in (Kind.A, Kind.AAAA, Kind.CNAME):
-            has_addresses = has_addresses or kind != Kind.CNAME
             # Negative values count as 0 (RFC 2181, section 8).
-            ttls.append(ttl if ttl < 0x80000000 else 0)
-    return min(ttls) if has_addresses else None
+            answers.append(_Answer(kind, ttl if ttl < 0x80000000 else 0, message[offset - size : offset]))
+    return answers
 
 
 def _skip_name(message: bytes, offset: int) -> int:

@@ -16,6 +16,8 @@ import math
 import socket
 from collections.abc import Awaitable, Callable
 from contextlib import ExitStack
+from contextvars import copy_context
+from functools import partial
 from pathlib import Path
 from weakref import WeakValueDictionary
 
@@ -27,6 +29,7 @@ from meshd.errors import ConnectionLost
 from meshd.net.abc import DnsUnavailable
 from meshd.net.address import is_ip_literal
 from meshd.net.dns.failures import FailedAddresses
+from meshd.net.namespace import NAMESPACE, has_route
 from meshd.net.owners import Contained, Owner, run_owned
 from meshd.units import SECONDS
 
@@ -60,6 +63,8 @@ HOSTS = Path("/etc/hosts")
 
 LookUp = Callable[[str], tuple[str, ...]]
 """The blocking function that returns the addresses of a name in order of preference. Raises OSError."""
+Query = Callable[[str], Awaitable[tuple[str, ...]]]
+"""The same without blocking."""
 Lifetime = Callable[[str, tuple[str, ...]], Awaitable[float]]
 """Returns for how many seconds the addresses of a name are valid; 0.0 when this is unknown."""
 
@@ -73,7 +78,11 @@ def system_look_up(host: str) -> tuple[str, ...]:
     Clusters use each address as an endpoint, so half of them could otherwise be unreachable.
     """
     infos = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
-    addresses = tuple(dict.fromkeys(_with_zone(name) for *_, name in infos))
+    return routable_addresses(tuple(dict.fromkeys(_with_zone(name) for *_, name in infos)))
+
+
+def routable_addresses(addresses: tuple[str, ...]) -> tuple[str, ...]:
+    """The addresses without those of a family that has no route, unless none has one."""
     first = {":" in address: address for address in reversed(addresses)}
     if len(first) < 2:
         return addresses
@@ -81,20 +90,9 @@ def system_look_up(host: str) -> tuple[str, ...]:
     return tuple(address for address in addresses if (":" in address) in routable) or addresses
 
 
-def has_route(address: str) -> bool:
-    """Whether this machine has a route to an address. This sends no packet."""
-    family = socket.AF_INET6 if ":" in address else socket.AF_INET
-    try:
-        with socket.socket(family, socket.SOCK_DGRAM) as sock:
-            sock.connect((address, 9))
-    except OSError:
-        return False
-    return True
-
-
 async def system_lifetime(name: str, addresses: tuple[str, ...]) -> float:
     """Ask the DNS servers of the machine for the TTL of a name."""
-    if name.rpartition(".")[2] == "localhost" or name in _hosts_file_names():
+    if name.rpartition(".")[2] == "localhost" or read_hosts_file(name):
         return 0.0
     # Loaded here because only clusters with DNS names need it.
     from meshd.net.dns.client import query_ttl, read_resolv_conf
@@ -104,14 +102,10 @@ async def system_lifetime(name: str, addresses: tuple[str, ...]) -> float:
     return await query_ttl(name, kinds, read_resolv_conf())
 
 
-def _hosts_file_names() -> frozenset[str]:
-    """The names in the hosts file (hosts(5)), in lower case."""
-    try:
-        text = HOSTS.read_text(encoding="utf-8", errors="replace")
-    except OSError:
-        return frozenset()
-    lines = (line.partition("#")[0].lower().split() for line in text.splitlines())
-    return frozenset(name for words in lines for name in words[1:])
+def read_hosts_file(name: str) -> tuple[str, ...]:
+    """The addresses of a name in the hosts file (hosts(5)). The name is in lower case."""
+    lines = (line.partition("#")[0].lower().split() for line in NAMESPACE.get().read_file(HOSTS).splitlines())
+    return tuple(dict.fromkeys(words[0] for words in lines if name in words[1:] and is_ip_literal(words[0])))
 
 
 def _with_zone(name: tuple[object, ...]) -> str:
@@ -161,6 +155,7 @@ class SystemResolver:
         max_entries: Maximum number of cached names; then the oldest is removed.
         concurrency: Maximum number of simultaneous queries (threads).
         look_up: Resolves a name; tests use their own function.
+        query: Takes the place of ``look_up``, and needs no thread.
         lifetime: Returns how long a result is valid.
     """
 
@@ -172,12 +167,14 @@ class SystemResolver:
         max_entries: int = MAX_ENTRIES,
         concurrency: int = CONCURRENCY,
         look_up: LookUp = system_look_up,
+        query: Query | None = None,
         lifetime: Lifetime = system_lifetime,
     ) -> None:
         self._ttl = ttl
         self._timeout = timeout
         self._max_entries = max_entries
         self._look_up = look_up
+        self._send_query = query or self._look_up_in_thread
         self._lifetime = lifetime
         self._limiter = trio.CapacityLimiter(concurrency)
         self._slots = trio.Semaphore(concurrency)
@@ -254,9 +251,9 @@ class SystemResolver:
                 if (entry.query_done, entry.resolved_at) == before:
                     entry.query_done = trio.Event()
                     held.callback(entry.query_done.set)
-                    trio.lowlevel.spawn_system_task(
-                        run_owned, Contained(Owner.REQUEST, "DNS"), self._refresh, name, entry, held.pop_all()
-                    )
+                    refresh = partial(self._refresh, name, entry, held.pop_all())
+                    contained = Contained(Owner.REQUEST, "DNS")
+                    trio.lowlevel.spawn_system_task(run_owned, contained, refresh, context=copy_context())
         if entry.query_done is not None:
             await entry.query_done.wait()
 
@@ -289,13 +286,14 @@ class SystemResolver:
 
     async def _query(self, name: str) -> tuple[str, ...]:
         with trio.move_on_after(self._timeout):
-            addresses = await trio.to_thread.run_sync(
-                self._look_up, name, abandon_on_cancel=True, limiter=self._limiter
-            )
+            addresses = await self._send_query(name)
             if not addresses:
                 raise _NoAddress(None, "the name has no address")
             return addresses
         raise OSError(None, f"DNS did not answer within {self._timeout:g} s")
+
+    async def _look_up_in_thread(self, name: str) -> tuple[str, ...]:
+        return await trio.to_thread.run_sync(self._look_up, name, abandon_on_cancel=True, limiter=self._limiter)
 
 
 def zone_of(name: str) -> str:

@@ -20,14 +20,21 @@ import trio
 
 from meshd.errors import ConnectionLost
 from meshd.net import abc as net
-from meshd.net.address import Address
-from meshd.net.dns.client import MAX_MESSAGE_SIZE, PORT, ResolvConf, SendQuery, query_servers, query_udp, server_order
+from meshd.net.dns.client import (
+    MAX_MESSAGE_SIZE,
+    PORT,
+    ResolvConf,
+    SendQuery,
+    query_servers,
+    query_tcp,
+    query_udp,
+    read_message,
+    server_order,
+)
 from meshd.net.dns.message import (
-    HEADER,
     Code,
     Malformed,
     denies_name,
-    is_response_to,
     make_error_response,
     read_question,
 )
@@ -216,7 +223,7 @@ class DnsServer:
         if not self._forwarding.take(_domain(message)):
             return Reply("limit", make_error_response(message, Code.SERVER_FAILURE))
         try:
-            return await self._forward(message, self._query_tcp, tentative)
+            return await self._forward(message, partial(query_tcp, self._network, port=self._server_port), tentative)
         finally:
             self._forwarding.release(_domain(message))
 
@@ -237,39 +244,9 @@ class DnsServer:
             return Reply("failed", make_error_response(message, Code.SERVER_FAILURE))
         return Reply("forwarded", message[:2] + response[2:])
 
-    async def _query_tcp(self, server: str, query: bytes) -> bytes:
-        try:
-            connection = await self._network.connect(Address(server, self._server_port))
-        except _CLOSED:
-            return b""
-        try:
-            await connection.send(struct.pack("!H", len(query)) + query)
-            message = await read_message(connection, max_size=0xFFFF)
-            return message if is_response_to(message, query) else b""
-        except _CLOSED:
-            return b""
-        finally:
-            connection.close()
-
 
 def _domain(message: bytes) -> str:
     try:
         return domain_of(read_question(message).name)
     except Malformed:
         return ""
-
-
-async def read_message(connection: net.Connection, max_size: int = MAX_MESSAGE_SIZE) -> bytes:
-    """The next message over TCP. b"" at the end of the connection, and for messages longer than ``max_size``."""
-    data = b""
-    while len(data) < 2 or len(data) < 2 + int.from_bytes(data[:2], "big"):
-        piece = await connection.receive()
-        if not piece:
-            return b""
-        data += piece
-        if len(data) >= 2 and not HEADER.size <= int.from_bytes(data[:2], "big") <= max_size:
-            return b""
-    end = 2 + int.from_bytes(data[:2], "big")
-    if data[end:]:
-        connection.unread(data[end:])
-    return data[2:end]

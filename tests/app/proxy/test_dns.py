@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.app.proxy.dns import Ipv6Names, has_route, other_name_servers
+from meshd.app.proxy.dns import Ipv6Names, other_name_servers
 from meshd.net.address import Address
 from meshd.net.dns.client import parse_resolv_conf
+from meshd.net.namespace import has_route
 from meshd.proxy.dns.records import NameTable
 
 

@@ -9,7 +9,8 @@ import trio
 from meshd.errors import ConnectionLost
 from meshd.net.abc import DnsUnavailable
 from meshd.net.address import is_ip_literal
-from meshd.net.dns.resolver import SystemResolver, has_route, system_lifetime, system_look_up
+from meshd.net.dns.resolver import SystemResolver, system_lifetime, system_look_up
+from meshd.net.namespace import has_route
 from tests.support.system.programs import PATIENCE
 
 
