@@ -159,6 +159,7 @@ COSTLY_IN_PROXY = {
     "meshd.protocol.snapshot.mutations": 101,
     "meshd.proxy.http.sessions": 94,
     "meshd.proxy.upstream.weights": 92,
+    "meshd.net.local.tls": 91,
     "meshd.policy.authz.aliases": 65,
     "meshd.proxy.upstream.discovery": 63,
     "meshd.proxy.upstream.outliers.runner": 62,

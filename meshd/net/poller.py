@@ -20,6 +20,8 @@ messages.
 *Brief waits* (``after_brief_wait``). A timer of a few milliseconds changes Trio's next deadline, and wakes the task of
 the timers even if it was cancelled. So the sleeping poller keeps such timers itself.
 
+*Posted events* (``post``) are those of connections in memory (``net/local/``). They are reported with those of the kernel.
+
 Without epoll, ``LevelPoller`` uses ``wait_readable`` and ``wait_writable``; then ``rearm`` must be called each time a
 socket has no more data.
 """
@@ -84,7 +86,8 @@ READ_EVENTS: Final = READABLE | URGENT | PEER_ENDED | EDGE_TRIGGERED
 
 EVENTS_PER_POLL: Final = 256
 """Maximum number of connections that are woken before other tasks run. The rest follows in the next round."""
-
+MAX_POSTED_PASSES: Final = 4
+"""An event in memory may cause the next one. After this many in a row, the sockets and the tasks have their turn."""
 
 MAX_SLEEP: Final = 3600 * SECONDS
 """epoll does not accept an infinite time."""
@@ -138,6 +141,10 @@ class Poller(Protocol):
         """Call ``callback`` after ``BRIEF_WAIT``. It may wake tasks."""
         ...
 
+    def post(self, context: Context, report: Callable[[], bool]) -> None:
+        """Call a method of an ``Abortable`` soon, outside of any task. Its result is that of an ``EventCallback``."""
+        ...
+
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Report events until cancelled."""
         ...
@@ -165,6 +172,8 @@ class EdgePoller:
         self.timers = Timers()
         self.sleeps_in_clock = False
         self._brief_waits: deque[Timer] = deque()
+        self._posted: list[tuple[Context, Callable[[], bool]]] = []
+        self._turns_without_poll = 0
         self._has_waited = False
         self._epoll = select.epoll()  # type: ignore[attr-defined, unused-ignore]
         self._poll = self._epoll.poll
@@ -195,6 +204,25 @@ class EdgePoller:
         timer = Timer(self._now() + BRIEF_WAIT, callback, owner)
         self._brief_waits.append(timer)
         return timer
+
+    def post(self, context: Context, report: Callable[[], bool]) -> None:
+        if self.sleeps_in_clock:
+            self._posted.append((context, report))
+        else:
+            _post_to_trio(context, report)
+
+    def _report_posted(self) -> bool:
+        """Returns True if Trio certainly has no new work."""
+        is_handled = True
+        for _ in range(MAX_POSTED_PASSES):
+            posted, self._posted = self._posted, []
+            for context, report in posted:
+                if not _report(context, report):
+                    is_handled = False
+            self._delayed_sends.flush()
+            if not self._posted:
+                return is_handled
+        return False
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         clock, instrument = trio.lowlevel.current_clock(), _BetweenRounds(self._end_round)
@@ -233,6 +261,12 @@ class EdgePoller:
         """Report events until Trio has work, at most until the deadline. No task may be ready to run."""
         self._has_waited = True
         self._delayed_sends.flush()
+        if self._posted and not self._report_posted():
+            # Two sidecars that keep each other busy must not starve the sockets.
+            self._turns_without_poll += 1
+            if self._turns_without_poll >= MAX_POSTED_PASSES:
+                self._dispatch(0.0)
+            return
         left = deadline - self._now()
         while self._dispatch(min(max(left, 0.0), MAX_SLEEP)) and (left := deadline - self._now()) > 0:
             pass
@@ -249,6 +283,7 @@ class EdgePoller:
     def _dispatch(self, timeout: float) -> bool:
         """Report the next events. Returns True if Trio certainly has no new work."""
         callbacks, is_handled = self._callbacks, True
+        self._turns_without_poll = 0
         if timeout and self._brief_waits:
             timeout = max(0.0, min(timeout, self._next_brief_deadline() - self._now()))
         events: list[tuple[int, int]] = self._poll(timeout, EVENTS_PER_POLL)
@@ -268,6 +303,8 @@ class EdgePoller:
             self._brief_waits.popleft().fire()
             is_handled = False
         self._delayed_sends.flush()
+        if self._posted and not self._report_posted():
+            return False
         return is_handled
 
     def _next_brief_deadline(self) -> float:
@@ -327,6 +364,9 @@ class LevelPoller:
 
     def after_brief_wait(self, callback: Callable[[], None], owner: Abortable) -> Timer:
         return self.timers.after(BRIEF_WAIT, callback, owner)
+
+    def post(self, context: Context, report: Callable[[], bool]) -> None:
+        _post_to_trio(context, report)
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         async with trio.open_nursery() as nursery:
@@ -392,6 +432,18 @@ class LevelPoller:
                 context.run(wake, flags, error)
             except Exception as bug:  # noqa: BLE001
                 context.run(_abort_connection, wake, bug)
+
+
+def _post_to_trio(context: Context, report: Callable[[], bool]) -> None:
+    trio.lowlevel.current_trio_token().run_sync_soon(_report, context, report)
+
+
+def _report(context: Context, report: Callable[[], bool]) -> bool:
+    try:
+        return context.run(report)
+    except Exception as error:  # noqa: BLE001
+        context.run(_abort_connection, report, error)
+        return False
 
 
 def _abort_connection(method: object, error: Exception) -> None:

@@ -12,6 +12,7 @@ from __future__ import annotations
 import errno
 import os
 import socket
+from collections.abc import Callable
 from typing import Final, Protocol
 
 import trio
@@ -122,11 +123,16 @@ class SendBuffer:
         if sent < len(data):
             await self._send_rest(memoryview(data)[sent:])
 
-    async def splice_from(self, pipe: int, max_size: int) -> int:
-        """Send some data from a pipe. Waits while there is no room. Returns the number of sent bytes. Linux only."""
+    async def splice_from(self, pipe: int, max_size: int, move: Callable[[int, int], int] | None = None) -> int:
+        """Send some data from a pipe. Waits while there is no room. Returns the number of sent bytes. Linux only.
+
+        ``move`` takes the place of the system call for a socket in memory.
+        """
         await self._send_held()
         while True:
             try:
+                if move is not None:
+                    return move(pipe, max_size)
                 return os.splice(pipe, self._sock.fileno(), max_size, flags=os.SPLICE_F_NONBLOCK)  # type: ignore[attr-defined, no-any-return, unused-ignore]
             except BlockingIOError:
                 await self._wait_writable()

@@ -133,6 +133,7 @@ class SocketConnection:
         "_sock",
         "destination",
         "has_copied_keepalive",
+        "is_local",
         "local",
         "on_hangup",
         "peer",
@@ -148,6 +149,8 @@ class SocketConnection:
         self.tls: TlsInfo | None = None
         self.on_hangup: Callable[[], None] | None = None
         self.has_copied_keepalive = False
+        self.is_local = False
+        """Whether it is a ``LocalConnection``, whose module most processes do not load."""
         self._sock = sock
         self._recv: Callable[[int], bytes] = sock.recv
         self.poller = poller
@@ -535,6 +538,11 @@ def socket_of(connection: Connection) -> SocketConnection | None:
     """The connection itself, or the one below its TLS; None if it is in memory."""
     found = connection if isinstance(connection, SocketConnection) else getattr(connection, "transport", None)
     return found if isinstance(found, SocketConnection) else None
+
+
+def is_local(connection: Connection) -> bool:
+    """Whether the peer is a sidecar of this process (``net/local/``), and nothing is encrypted."""
+    return isinstance(connection, SocketConnection) and connection.is_local
 
 
 def mark_incomplete(connection: Connection) -> None:

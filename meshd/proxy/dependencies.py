@@ -35,6 +35,7 @@ from meshd.telemetry.recorder.observer import Recorder
 from meshd.units import HOURS
 
 if TYPE_CHECKING:
+    from meshd.net.local.listeners import LocalPorts
     from meshd.policy.limits.leases.ledger import LeaseStore
     from meshd.proxy.upstream.endpoint import Ejection
 
@@ -107,6 +108,8 @@ class EngineDependencies:
     """The file with the passwords for Redis servers on this machine, or ""."""
     own_connections: OwnConnections = attrs.field(factory=OwnConnections)
     """``network`` records the connections that it opens, to detect when the kernel captures them."""
+    local_ports: LocalPorts | None = None
+    """Lets the other sidecars of the process call this one in memory."""
     server_first: ServerFirstHistory = attrs.field(factory=ServerFirstHistory)
     """Which destinations seem to have a server-first protocol."""
     plaintext_clients: PlaintextClients = attrs.field(factory=PlaintextClients)

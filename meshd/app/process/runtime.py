@@ -56,6 +56,7 @@ if TYPE_CHECKING:
     # Only a proxy with a control plane needs these.
     from meshd.agent.shared_parts import SharedParts
     from meshd.certs.x509.keygen import KeyMaker
+    from meshd.net.local.listeners import LocalPorts
     from meshd.telemetry.logs.writer import Sink
 
 logger = logging.getLogger(__name__)
@@ -127,6 +128,8 @@ class ProcessDependencies:
     """Takes the place of the standard streams for the access log."""
     shared: SharedResources | None = None
     """None in a simulated mesh."""
+    local_ports: LocalPorts | None = None
+    """Connects the sidecars of a ``SidecarGroup`` in memory."""
 
 
 class Program(Protocol):

@@ -15,6 +15,7 @@ from meshd.app.process.runtime import ProcessDependencies, open_own_dependencies
 from meshd.app.settings import Logging
 from meshd.certs.x509.keygen import KeyMaker
 from meshd.errors import MeshdError, StartError, first_error
+from meshd.net.local.listeners import LocalListeners, LocalPorts
 from meshd.net.namespace import PROCESS_NAMESPACE, Namespace, using_namespace
 from meshd.net.owners import Contained, Owner, process_problems
 from meshd.telemetry.logs.writer import Sink
@@ -39,6 +40,7 @@ class SidecarGroup:
     _relief: str = ""
     """What a user can do when the process is short of CPU time. ``meshd check`` shows it after the busiest service."""
     _started: int = attrs.field(default=0, init=False)
+    _listeners: LocalListeners = attrs.field(factory=LocalListeners, init=False)
 
     async def run(
         self,
@@ -71,7 +73,9 @@ class SidecarGroup:
         ):
             try:
                 async with open_own_dependencies(shared) as own:
-                    await sidecar(attrs.evolve(own, key_maker=self._choose_key_maker(), output=output.access_log))
+                    ports = LocalPorts(self._listeners, shared.poller, namespace, own.resources)
+                    key_maker = self._choose_key_maker()
+                    await sidecar(attrs.evolve(own, key_maker=key_maker, output=output.access_log, local_ports=ports))
             except* MeshdError as errors:
                 failure = _main_error(errors)
         return failure if contained.error is None else StartError("a bug in meshd has ended the sidecar")

@@ -78,7 +78,7 @@ def open_proxy(
         # 2. The role binds the ports for traffic. The registration at the control plane needs their real addresses.
         mode = choose_mode(settings, deps)
         role = create_role(attrs.evolve(deps, network=mode.network), status)
-        network = ReservedNetwork(role.wrap_network(mode.network), dict(role.reserved.listeners), OwnConnections())
+        network = _create_network(role, mode, deps)
         cleanup.callback(_close_unused, network)
 
         # 3. The parts that carry traffic.
@@ -92,6 +92,7 @@ def open_proxy(
             effective_limits(role.limits, settings, deps.max_open_files, mode.max_workers),
             registry=registry,
             bindings=role.reserved.bindings,
+            local_ports=deps.local_ports if mode.kind is ModeKind.LOCAL else None,
             log_writer=_open_access_log(settings, mode, deps.output),
             observers=(*observers, call_counter.observer),
             on_ejection=status.diagnostics.set_ejection,
@@ -134,6 +135,13 @@ def _create_status(settings: ProxySettings, deps: ProcessDependencies) -> ProxyS
         logger.warning("%s", problem)
         process_problems().set(ProblemKind.UNUSED_SETTING, name, problem)
     return status
+
+
+def _create_network(role: Role, mode: Mode, deps: ProcessDependencies) -> ReservedNetwork:
+    network = role.wrap_network(mode.network)
+    if deps.local_ports is not None:
+        network = deps.local_ports.wrap(network)
+    return ReservedNetwork(network, dict(role.reserved.listeners), OwnConnections())
 
 
 def _close_unused(network: ReservedNetwork) -> None:

@@ -393,46 +393,6 @@ class TlsConnection:
     def _send_output(self) -> Awaitable[None]:
         return self.transport.send(self._outgoing.read())
 
-    def describe(self, identity: str, server_name: str, local_uri: str) -> None:
-        """Set ``tls`` after a finished handshake."""
-        ssl_object = self.ssl_object
-        cipher = ssl_object.cipher()
-        negotiated = (
-            ssl_object.version() or "",
-            cipher[0] if cipher else "",
-            ssl_object.selected_alpn_protocol() or "",
-        )
-        der: bytes = ssl_object.getpeercert(binary_form=True) or b""
-        context = ssl_object.context
-        if identity and isinstance(context, VerifyingSslContext):
-            cache, key = context.tls_infos, (der, negotiated, identity, server_name, local_uri)
-            self.tls = cache.get(key) or put_newest(cache, key, self._tls_info(*key), MAX_CACHED_PEERS)
-        else:
-            self.tls = self._tls_info(der, negotiated, identity, server_name, local_uri)
-
-    def _tls_info(
-        self, der: bytes, negotiated: tuple[str, str, str], identity: str, server_name: str, local_uri: str
-    ) -> TlsInfo:
-        ssl_object = self.ssl_object
-        if not der or ssl_object.context.verify_mode == ssl.CERT_NONE:
-            return _anonymous_tls_info(negotiated, server_name, identity, local_uri)
-        certificate: dict[str, Any] = ssl_object.getpeercert() or {}
-        names = certificate.get("subjectAltName", ())
-        # If Python reports no chain, the handshake has accepted only issuers that this process has itself.
-        is_outside_mesh = ssl_object.server_side and not identity
-        chain = (list(resumed_chain(ssl_object)) or verified_certificates(ssl_object)) if is_outside_mesh else None
-        return TlsInfo(
-            *negotiated,
-            server_name=server_name,
-            peer_uri=identity,
-            peer_certificate=der,
-            local_uri=local_uri,
-            peer_subject=render(certificate.get("subject", ())),
-            peer_dns=tuple([name for kind, name in names if kind == "DNS"]),
-            peer_uris=tuple([name for kind, name in names if kind == "URI"]),
-            peer_intermediates=len(chain[1:-1]) if chain else 0,
-        )
-
     def __repr__(self) -> str:
         return f"<TlsConnection over {self.transport!r}>"
 
@@ -506,7 +466,7 @@ async def wrap_server(
     Cancellation: the connection is closed.
     """
     tls = TlsConnection(connection, context, server_side=True, server_hostname=None)
-    tls.describe(await _run_handshake(tls, context, verify), server_name, local_uri)
+    tls.tls = describe_handshake(tls.ssl_object, await _run_handshake(tls, verify), server_name, local_uri)
     return tls
 
 
@@ -538,7 +498,7 @@ async def wrap_client(
     TLS 1.3, the server may still refuse the client's certificate after the handshake. Then the first ``receive``
     raises ``TlsAlert``.
     """
-    server_hostname = _certificate_host(server_hostname or "")
+    server_hostname = certificate_host(server_hostname or "")
     if context.check_hostname and not server_hostname:
         # ``wrap_socket`` refuses this, but ``wrap_bio`` would silently check nothing.
         connection.close()
@@ -548,31 +508,77 @@ async def wrap_client(
     except ValueError as error:
         connection.close()
         raise IdentityError(f"the server's certificate cannot be checked: {error}") from error
-    tls.describe(await _run_handshake(tls, context, verify), server_hostname, local_uri)
+    tls.tls = describe_handshake(tls.ssl_object, await _run_handshake(tls, verify), server_hostname, local_uri)
     return tls
 
 
-def _certificate_host(name: str) -> str:
+def certificate_host(name: str) -> str:
     """A host name as in certificates: without a final dot (RFC 6066, section 3), or an address without its zone."""
     return name.partition("%")[0] if ":" in name else name.removesuffix(".")
 
 
-async def _run_handshake(tls: TlsConnection, context: ssl.SSLContext, verify: Verify | None) -> str:
+async def _run_handshake(tls: TlsConnection, verify: Verify | None) -> str:
     """Run the handshake, check the peer and return its SPIFFE ID.
 
     After a failure, send an alert, close, and raise.
     """
     try:
         await tls.do_handshake()
-        if isinstance(context, VerifyingSslContext) and context.check_peer is not None:
-            context.check_peer(tls.ssl_object)
-        return verify(tls.ssl_object) if verify is not None else ""
+        return check_peer(tls.ssl_object, verify)
     except (IdentityError, ProtocolError, ConnectionLost):
         await tls.aclose()
         raise
     except BaseException:
         tls.close()
         raise
+
+
+def check_peer(ssl_object: ssl.SSLObject, verify: Verify | None) -> str:
+    """Run the checks that follow a handshake, and return the peer's SPIFFE ID. Raises IdentityError."""
+    context = ssl_object.context
+    if isinstance(context, VerifyingSslContext) and context.check_peer is not None:
+        context.check_peer(ssl_object)
+    return verify(ssl_object) if verify is not None else ""
+
+
+def describe_handshake(ssl_object: ssl.SSLObject, identity: str, server_name: str, local_uri: str) -> TlsInfo:
+    """The result of a finished handshake."""
+    cipher = ssl_object.cipher()
+    negotiated = (
+        ssl_object.version() or "",
+        cipher[0] if cipher else "",
+        ssl_object.selected_alpn_protocol() or "",
+    )
+    der: bytes = ssl_object.getpeercert(binary_form=True) or b""
+    context = ssl_object.context
+    if identity and isinstance(context, VerifyingSslContext):
+        cache, key = context.tls_infos, (der, negotiated, (identity, server_name, local_uri))
+        return cache.get(key) or put_newest(cache, key, _tls_info(ssl_object, *key), MAX_CACHED_PEERS)
+    return _tls_info(ssl_object, der, negotiated, (identity, server_name, local_uri))
+
+
+def _tls_info(
+    ssl_object: ssl.SSLObject, der: bytes, negotiated: tuple[str, str, str], identities: tuple[str, str, str]
+) -> TlsInfo:
+    identity, server_name, local_uri = identities
+    if not der or ssl_object.context.verify_mode == ssl.CERT_NONE:
+        return _anonymous_tls_info(negotiated, server_name, identity, local_uri)
+    certificate: dict[str, Any] = ssl_object.getpeercert() or {}
+    names = certificate.get("subjectAltName", ())
+    # If Python reports no chain, the handshake has accepted only issuers that this process has itself.
+    is_outside_mesh = ssl_object.server_side and not identity
+    chain = (list(resumed_chain(ssl_object)) or verified_certificates(ssl_object)) if is_outside_mesh else None
+    return TlsInfo(
+        *negotiated,
+        server_name=server_name,
+        peer_uri=identity,
+        peer_certificate=der,
+        local_uri=local_uri,
+        peer_subject=render(certificate.get("subject", ())),
+        peer_dns=tuple([name for kind, name in names if kind == "DNS"]),
+        peer_uris=tuple([name for kind, name in names if kind == "URI"]),
+        peer_intermediates=len(chain[1:-1]) if chain else 0,
+    )
 
 
 @lru_cache(maxsize=64)

@@ -13,6 +13,7 @@ from typing import Any
 from meshd.caches import put_newest
 from meshd.internals.tls_chain import has_chains, verified_certificates
 from meshd.net.abc import TlsInfo
+from meshd.net.sniffing import SniffResult
 
 NO_CHECK_TIME = 0x200000
 """X509_V_FLAG_NO_CHECK_TIME. The module ``ssl`` has no name for it."""
@@ -89,6 +90,16 @@ class VerifyingSslContext(ssl.SSLContext):
     @cached_property
     def tls_infos(self) -> dict[tuple[object, ...], TlsInfo]:
         """The descriptions of connections with peers of the mesh."""
+        return {}
+
+    @cached_property
+    def local_hellos(self) -> dict[str, SniffResult]:
+        """The content of this client's ClientHello, by server name (``net/local/tls.py``)."""
+        return {}
+
+    @cached_property
+    def local_handshakes(self) -> dict[ssl.SSLContext, tuple[ssl.SSLObject, ssl.SSLObject]]:
+        """Both sides of this client's handshake with each server of the same process."""
         return {}
 
 

@@ -8,17 +8,18 @@
 2. ``sniff`` peeks at the first bytes, if they matter (``inspector.py``).
 3. ``_accept_on_chain`` selects the filter chain, makes the TLS handshake, and runs the connection filters.
 
-Two kinds of connections take another way:
+Three kinds of connections take another way:
 
 - A silent client may use a server-first protocol (``server_first.py``): see ``_choose_for_silent_client``.
 - A further stream of a reusable connection (``reuse.py``) needs no handshake: see ``_accept_stream``.
+- A sidecar of the same process offers its handshake instead of sending it (``net/local/tls.py``): see ``_read_offer``.
 """
 
 from __future__ import annotations
 
 import math
 from functools import partial
-from typing import Final, cast
+from typing import Any, Final, cast
 
 import attrs
 import trio
@@ -34,7 +35,7 @@ from meshd.net.sniffing import (
     UNFINISHED,
     SniffResult,
 )
-from meshd.net.tcp import SocketConnection
+from meshd.net.tcp import SocketConnection, is_local
 from meshd.net.tls.connection import refuse_protocols
 from meshd.policy.cidr import compile_blocks
 from meshd.protocol.snapshot.addresses import VIRTUAL_IPV6_PREFIX, from_virtual_ipv6
@@ -167,10 +168,24 @@ async def choose_chain(
         return None
     if accepted.session is not None:
         return await _accept_stream(context, accepted, config, matched, accepted.session)
-    sniffed = await sniff(context, connection, matched) if matched.inspects else OPAQUE
+    sniffed = _read_offer(connection, matched) if matched.inspects else OPAQUE
+    if sniffed is None:
+        sniffed = await sniff(context, connection, matched)
     if sniffed is None:
         return await _choose_for_silent_client(context, accepted, config, matched)
     return await _accept_on_chain(context, accepted, config, matched, sniffed)
+
+
+def _read_offer(connection: Connection, matched: ListenerConnection) -> SniffResult | None:
+    """The ClientHello of a sidecar of this process, if this proxy will end its TLS. Other chains need the real bytes."""
+    if not is_local(connection):
+        return None
+    offer = cast("Any", connection).find_offer()
+    if offer is None:
+        return None
+    sniffed: SniffResult = offer.sniffed
+    found = _select_chain(matched, connection.local.host, sniffed)
+    return sniffed if found is not None and found.tls is not None and found.tls.of_the_mesh else None
 
 
 def match_listener(
@@ -322,6 +337,9 @@ def _allows_reuse(
 ) -> bool:
     """Whether another proxy may send several TCP connections to this chain after one handshake."""
     if REUSE_ALPN not in sniffed.application_protocols or not config.snapshot.reuses_tcp:
+        return False
+    if is_local(accepted.connection):
+        # A new connection in memory costs less than a stream.
         return False
     if matched.listener.listener.direction is not Direction.INBOUND or matched.listener.listener.proxy_protocol:
         return False

@@ -21,6 +21,7 @@ import errno
 import logging
 import math
 from collections.abc import Awaitable, Callable, Iterable, Mapping
+from contextlib import nullcontext
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -111,7 +112,9 @@ class Acceptor:
                 self.connections = connections
                 connections.cancel_scope.deadline = self._deadline
                 # A bug in accepting leaves the socket and the other connections open.
-                await run_job(self._accept_all, connections)
+                local_ports = self._context.deps.local_ports
+                with nullcontext() if local_ports is None else local_ports.listening(self):
+                    await run_job(self._accept_all, connections)
         finally:
             self.connections = None
             self.stop_listening()
@@ -259,6 +262,18 @@ class Acceptor:
         if source is not None:
             self.connections.start_soon(partial(self._run_connection, is_relayed=True), connection, source)
         return source is not None
+
+    def takes_local(self) -> bool:
+        """See ``LocalAcceptor``."""
+        if self.connections is None or not self.listening or self.drain_signal.ending:
+            return False
+        listener = self._config().listeners.get(self.name)
+        return listener is not None and listener.listener.direction is Direction.INBOUND and self._has_room()
+
+    def accept_local(self, connection: net.Connection) -> None:
+        """See ``LocalAcceptor``."""
+        assert self.connections is not None
+        self._admit(self.connections, connection)
 
     def _expects_proxy_protocol(self) -> bool:
         """Whether each connection starts with a PROXY protocol header, as load balancers send it."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ssl
 from collections.abc import Callable, Mapping
-from typing import Final
+from typing import TYPE_CHECKING, Final, cast
 
 import attrs
 
@@ -20,6 +20,7 @@ from meshd.certs.tls.trust_source import TrustSource
 from meshd.errors import IdentityError, describe_os_error
 from meshd.net.abc import Connection
 from meshd.net.sniffing import inspect
+from meshd.net.tcp import is_local
 from meshd.net.tls.connection import TlsConnection, Verify, wrap_client, wrap_server
 from meshd.net.tls.context import VerifyingSslContext
 from meshd.protocol.snapshot.cluster import Endpoint, TlsMode, UpstreamTls, names_of
@@ -31,6 +32,11 @@ from meshd.protocol.snapshot.root import (
     FILE_CERTIFICATE,
     certificate_files,
 )
+
+if TYPE_CHECKING:
+    from meshd.net.local.connection import LocalConnection
+
+    SecuredConnection = TlsConnection | LocalConnection
 
 
 @attrs.frozen(eq=False)
@@ -157,7 +163,7 @@ async def _connect_in_mesh(
     *,
     alpn: tuple[str, ...],
     server_name: str,
-) -> TlsConnection:
+) -> SecuredConnection:
     # Certificates with the old trust domain stay valid after the trust domain changes.
     endpoint_names = names_of(endpoint.identity, tls.trust_domains) if endpoint.identity else ()
     expected_ids = tls.subject_alt_names or endpoint_names
@@ -170,6 +176,12 @@ async def _connect_in_mesh(
         else verify_spiffe(trust_domains=(*tls.trust_domains, *other_domains))
     )
     context = keys.contexts.mesh_client(alpn=alpn)
+    if is_local(connection):
+        from meshd.net.local.tls import offer_handshake
+
+        local = cast("LocalConnection", connection)
+        if await offer_handshake(local, context, server_name=server_name, verify=verify, local_uri=keys.local_uri):
+            return local
     return await wrap_client(
         connection, context, server_hostname=server_name or None, verify=verify, local_uri=keys.local_uri
     )
@@ -185,7 +197,7 @@ async def connect(
     alpn: tuple[str, ...],
     server_name: str,
     own_name: str = "",
-) -> TlsConnection:
+) -> SecuredConnection:
     """The client side of a handshake, with the arguments and errors of ``TlsProvider.connect``."""
     if mutual:
         return await _connect_in_mesh(keys, connection, tls, endpoint, alpn=alpn, server_name=server_name)
@@ -248,7 +260,7 @@ def check_server_settings(keys: TlsKeys, tls: DownstreamTls) -> str:
     return next((problem for problem in problems if problem), "")
 
 
-async def accept(keys: TlsKeys, connection: Connection, tls: DownstreamTls, server_name: str) -> TlsConnection:
+async def accept(keys: TlsKeys, connection: Connection, tls: DownstreamTls, server_name: str) -> SecuredConnection:
     """The server side of a handshake, with the arguments and errors of ``TlsProvider.accept``."""
     if not tls.of_the_mesh and (curves := await _curves(connection, tls)) != tls.ecdh_curves:
         tls = attrs.evolve(tls, ecdh_curves=curves)
@@ -257,7 +269,15 @@ async def accept(keys: TlsKeys, connection: Connection, tls: DownstreamTls, serv
     if tls.trust_anyone:
         return await _accept_any_client(connection, context, verify, server_name)
     local_uri = keys.local_uri if tls.of_the_mesh else ""
-    secured = await wrap_server(connection, context, verify=verify, server_name=server_name, local_uri=local_uri)
+    secured: SecuredConnection | None = None
+    if is_local(connection) and tls.of_the_mesh and not tls.revocations:
+        from meshd.net.local.tls import accept_handshake
+
+        local = cast("LocalConnection", connection)
+        if accept_handshake(local, context, server_name=server_name, verify=verify, local_uri=local_uri):
+            secured = local
+    if secured is None:
+        secured = await wrap_server(connection, context, verify=verify, server_name=server_name, local_uri=local_uri)
     if local_uri and secured.tls is not None and INTERCEPT_SERIAL_TAG in secured.tls.peer_certificate[:_SERIAL_END]:
         _confine_intercept(secured, secured.tls.peer_uri, local_uri, tls)
     return secured
@@ -267,7 +287,7 @@ _SERIAL_END: Final = 40
 """The serial number follows only the headers and the version of a certificate (RFC 5280 section 4.1)."""
 
 
-def _confine_intercept(secured: TlsConnection, peer_uri: str, local_uri: str, tls: DownstreamTls) -> None:
+def _confine_intercept(secured: Connection, peer_uri: str, local_uri: str, tls: DownstreamTls) -> None:
     """A laptop may also reach a proxy without its tunnel. Raises IdentityError outside of its namespace."""
     namespace = SpiffeId.parse(peer_uri).namespace
     if TUNNEL_ALPN not in tls.alpn and namespace != SpiffeId.parse(local_uri).namespace:

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from meshd.certs.spiffe.svid import SecretMaterial
     from meshd.net.tls.connection import TlsConnection
     from meshd.proxy.tls.expiry import ListExpiryReport
-    from meshd.proxy.tls.handshakes import TlsKeys
+    from meshd.proxy.tls.handshakes import SecuredConnection, TlsKeys
 
 LIST_CHECK_INTERVAL = 5.0
 """Seconds. Revocation lists expire, and their files change, without a new configuration."""
@@ -141,7 +141,7 @@ class MeshTls:
         """``make_keys`` is called when TLS is first needed, so that a proxy without TLS does not load these modules."""
         self._make_keys = make_keys
         # The open connections with peers of the mesh, and the roots of their handshakes (PEM).
-        self._connections: set[TlsConnection] = set()
+        self._connections: set[SecuredConnection] = set()
         self._bundles: set[str] = set()
 
     @cached_property
@@ -193,7 +193,7 @@ class MeshTls:
         names = {"server_name": server_name, "own_name": own_name}
         return self._track(await connect(self._keys, connection, tls, endpoint, mutual=mutual, alpn=alpn, **names))
 
-    def _track(self, connection: TlsConnection) -> TlsConnection:
+    def _track(self, connection: SecuredConnection) -> Connection:
         if connection.tls is not None and connection.tls.peer_uri:
             self._connections.add(connection)
             connection.on_closed = self._connections.discard

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterable
+from typing import TYPE_CHECKING
 
 from meshd.certs.spiffe.federation import read_banned
 from meshd.certs.tls.peers import verified_chain
@@ -12,13 +13,15 @@ from meshd.certs.x509.crl import Revocations, read_lists
 from meshd.certs.x509.parser import read_certificate
 from meshd.certs.x509.roots import der, split_pem
 from meshd.errors import ConnectionLost, IdentityError
-from meshd.net.tls.connection import TlsConnection
 from meshd.proxy.tls.handshakes import TlsKeys
+
+if TYPE_CHECKING:
+    from meshd.proxy.tls.handshakes import SecuredConnection
 
 _log = logging.getLogger(__name__)
 
 
-def close_revoked_connections(keys: TlsKeys, connections: Iterable[TlsConnection], bundles: Iterable[str]) -> None:
+def close_revoked_connections(keys: TlsKeys, connections: Iterable[SecuredConnection], bundles: Iterable[str]) -> None:
     """Check connections against the current lists and roots. ``bundles``: the roots at the time of their handshakes.
 
     Revocations of an intermediate apply only to new handshakes.
@@ -53,6 +56,7 @@ def _keys_of(bundles: Iterable[str]) -> set[str]:
     return {read_leaf(der(root)).key_hash for bundle in bundles if "BEGIN" in bundle for root in split_pem(bundle)}
 
 
-def _root_of(connection: TlsConnection) -> str:
+def _root_of(connection: SecuredConnection) -> str:
     """The key hash of the root that verified the peer."""
+    assert connection.ssl_object is not None
     return read_leaf(verified_chain(connection.ssl_object)[-1]).key_hash

@@ -16,15 +16,16 @@ from meshd.net.abc import Connection, Network
 from meshd.net.address import Address
 from meshd.net.http.abc import ClientConnection, ClientStream, ServerStream
 from meshd.net.http.headers import RequestHead
+from meshd.net.local.connection import LocalConnection, LocalPoller, make_socket_pair
 from meshd.net.memory import MemoryNetwork
 from meshd.net.network import SocketNetwork
-from meshd.net.poller import EdgePoller, LevelPoller
+from meshd.net.poller import EdgePoller, LevelPoller, Poller
 from meshd.net.tls.connection import wrap_client, wrap_server
 from tests.support.builders.pki import RATINGS, REVIEWS, make_ca
 
 SOCKET_NETWORKS = ("sockets-epoll", "sockets-fallback") if sys.platform == "linux" else ("sockets-fallback",)
 NETWORKS = ("memory", *SOCKET_NETWORKS)
-KINDS = (*NETWORKS, "tls")
+KINDS = (*NETWORKS, "tls", "local")
 LOOPBACK = Address("127.0.0.1", 0)
 
 Pair = tuple[Connection, Connection]
@@ -32,6 +33,8 @@ Pair = tuple[Connection, Connection]
 
 async def open_network(kind: str, nursery: trio.Nursery) -> Network:
     """A network of this kind, its poller running in ``nursery``."""
+    if kind == "local":
+        return LocalPairs((await open_sockets(nursery))._poller)
     if not kind.startswith("sockets"):
         return MemoryNetwork()
     poller = EdgePoller() if kind == "sockets-epoll" else LevelPoller()
@@ -42,7 +45,21 @@ async def open_network(kind: str, nursery: trio.Nursery) -> Network:
 open_sockets = functools.partial(open_network, SOCKET_NETWORKS[0])
 
 
+class LocalPairs:
+    """Connects as two sidecars of one process do."""
+
+    def __init__(self, poller: Poller) -> None:
+        self.poller = poller
+
+    def make(self) -> Pair:
+        (first, second), poller = make_socket_pair(self.poller), LocalPoller(self.poller)
+        addresses = Address("127.0.0.1", 1024), Address("127.0.0.1", 15006)
+        return LocalConnection(first, poller, *addresses), LocalConnection(second, poller, *addresses[::-1])
+
+
 async def connected_pair(network: Network) -> Pair:
+    if isinstance(network, LocalPairs):
+        return network.make()
     listener = network.listen(LOOPBACK)
     client = await network.connect(listener.address)
     server = await listener.accept()
