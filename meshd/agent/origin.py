@@ -56,5 +56,5 @@ class DataOrigin:
 
     def _replace(self, saved: SavedOrigin) -> None:
         if saved != self._saved and self._keystore is not None:
-            STATE_WRITES.submit("origin", partial(self._keystore.save_origin, saved))
+            STATE_WRITES.submit((self._keystore, "origin"), partial(self._keystore.save_origin, saved))
         self._saved = saved

@@ -580,7 +580,7 @@ class Agent:
             self._keystore.save_compared_names(names)
 
     def _save_identity(self, identity: Identity) -> None:
-        STATE_WRITES.submit("identity", partial(self._write_identity, identity))
+        STATE_WRITES.submit((self, "identity"), partial(self._write_identity, identity))
 
     def _write_identity(self, identity: Identity) -> None:
         # An identity from the node agent must not be stored here.

@@ -136,7 +136,7 @@ class Keystore:
 
         with trio.move_on_after(2 * DISK_TIMEOUT, shield=True):
             if await STATE_WRITES.wait_idle(DISK_TIMEOUT):
-                STATE_WRITES.submit("configuration", run)
+                STATE_WRITES.submit((self, "configuration"), run)
                 if await STATE_WRITES.wait_idle(DISK_TIMEOUT):
                     return has_returned and self.failures == failures
         self._record_failure("configuration", "the disk does not respond")
@@ -168,7 +168,7 @@ class Keystore:
 
     def save_compared_names(self, names: bytes) -> None:
         """Store these names, so that a restarted proxy records its calls before a control plane responds."""
-        STATE_WRITES.submit("names", partial(self._save, "compared-names.json", names))
+        STATE_WRITES.submit((self, "names"), partial(self._save, "compared-names.json", names))
 
     def load_origin(self) -> SavedOrigin:
         """Return how new the stored configuration and roots are; empty values if that is unknown."""

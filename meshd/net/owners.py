@@ -133,17 +133,19 @@ class Problems:
         count = self._bug_counts[location] = self._bug_counts[location] + 1 if earlier else 1
         # The message of the exception is left out, because it may contain a request or a secret.
         self.set(ProblemKind.BUG, location, earlier or f"{subject}: {location}", ttl=BUG_TTL)
-        for each in (self, *self._programs):
-            for callback in each.on_bug:
-                callback(error)
+        for callback in self._counting_program().on_bug:
+            callback(error)
         return count
 
     def add_lost_lines(self, log: str, count: int) -> None:
         """See ``report_lost_lines``."""
         self.set(ProblemKind.LOST_OUTPUT, log, f"{log}: its reader or disk does not accept them", ttl=LOST_LINES_TTL)
-        for each in (self, *self._programs):
-            for callback in each.on_lost_lines:
-                callback(log, count)
+        for callback in self._counting_program().on_lost_lines:
+            callback(log, count)
+
+    def _counting_program(self) -> Problems:
+        """Only one program counts an event of the process, so that the sum of their metrics is right."""
+        return next((each for each in (self, *self._programs) if each.on_bug or each.on_lost_lines), self)
 
     async def publish(self, report_problem: Callable[[RuntimeProblem], None]) -> NoReturn:
         """Pass each change to a function. Only one task may do this."""

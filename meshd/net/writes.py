@@ -11,6 +11,7 @@ import math
 import threading
 from collections.abc import Callable, Hashable
 from contextlib import suppress
+from contextvars import Context, copy_context
 from time import perf_counter
 from typing import ClassVar, Final, TypeVar
 
@@ -54,7 +55,7 @@ class WriteThread:
     """Set by a long-running process. Otherwise callers write themselves, which also works on virtual time."""
 
     def __init__(self) -> None:
-        self._pending: dict[Hashable, Callable[[], object]] = {}
+        self._pending: dict[Hashable, tuple[Context, Callable[[], object]]] = {}
         # Its lock is reentrant, because a signal handler may log.
         self._condition = threading.Condition()
         self._busy_since = math.inf
@@ -72,7 +73,10 @@ class WriteThread:
         return perf_counter() - self._busy_since >= seconds
 
     def submit(self, key: Hashable, write: Callable[[], object]) -> None:
-        """Run a function that handles its ``OSError``. It replaces a waiting one with the same key, which bounds memory."""
+        """Run a function that handles its ``OSError``. It replaces a waiting one with the same key, which bounds memory.
+
+        The sidecars of a process share ``STATE_WRITES``, so a key must say whose file is written.
+        """
         if not self.enabled or not self._enqueue(key, write):
             write()
 
@@ -83,7 +87,7 @@ class WriteThread:
             # Under the same lock, because after ``close`` a thread ends as soon as it finds no work.
             if not self._start():
                 return False
-            self._pending[key] = write
+            self._pending[key] = (copy_context(), write)
             self._condition.notify_all()
             if self.is_idle:
                 now = self._busy_since = perf_counter()
@@ -125,17 +129,21 @@ class WriteThread:
 
     def _run(self) -> None:
         THREAD.may_block = True
-        while (write := self._take()) is not None:
-            try:
-                write()
-            except Exception as error:  # noqa: BLE001
-                if self._token is not None:
-                    with suppress(trio.RunFinishedError):
-                        self._token.run_sync_soon(report_bug, error, Owner.JOB, "write")
+        while (entry := self._take()) is not None:
+            self._call(*entry)
             # An idle thread must not keep the data.
-            del write
+            del entry
 
-    def _take(self) -> Callable[[], object] | None:
+    def _call(self, context: Context, write: Callable[[], object]) -> None:
+        """Log lines and bugs belong to the program that has submitted the function."""
+        try:
+            context.run(write)
+        except Exception as error:  # noqa: BLE001
+            if self._token is not None:
+                with suppress(trio.RunFinishedError):
+                    self._token.run_sync_soon(context.run, report_bug, error, Owner.JOB, "write")
+
+    def _take(self) -> tuple[Context, Callable[[], object]] | None:
         with self._condition:
             while not self._pending:
                 self._busy_since = math.inf

@@ -72,7 +72,7 @@ async def output_certificates(settings: ScrapingSettings, identities: IdentitySo
     while True:
         identity = identities.current
         if identity is not None and identity is not written:
-            STATE_WRITES.submit(OUTPUT_CERTS, partial(write, identity))
+            STATE_WRITES.submit(write, partial(write, identity))
         await trio.sleep(FIRST_CHECK_INTERVAL if identity is None else CHECK_INTERVAL)
 
 

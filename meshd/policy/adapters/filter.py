@@ -234,7 +234,7 @@ def make_adapter(specification: Adapter, context: FilterContext) -> HeadFilter |
         from meshd.policy.adapters.threaded import ThreadedFilter, find_supervisor
 
         return ThreadedFilter(find_supervisor(file, specification, context), results, services)
-    watchdog = context.kept.find("adapter watchdog", Watchdog)
+    watchdog = Watchdog.of_process()
     stalls = context.kept.find(
         (*key, "stalls"), lambda: Stalls(specification.resource, specification.file), Stalls.clear, drains=False
     )

@@ -41,6 +41,12 @@ class Watchdog:
         self.interruptions = 0
         self.is_enabled = self._install_handler()
 
+    @classmethod
+    def of_process(cls) -> Watchdog:
+        """The one that gets the signal. A second one would take it away from the adapters of other sidecars."""
+        installed = getattr(signal.getsignal(signal.SIGALRM), "__self__", None)
+        return installed if isinstance(installed, Watchdog) else cls()
+
     def _install_handler(self) -> bool:
         if not hasattr(signal, "setitimer") or threading.current_thread() is not threading.main_thread():
             return False
