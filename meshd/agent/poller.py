@@ -19,6 +19,7 @@ import trio
 
 from meshd.agent.callbacks import ProxyCallbacks, ReportHeaders
 from meshd.agent.client import Channel, ControlClient, ControlError, ControlPlaneRequest, Reply, Unreachable
+from meshd.agent.neighbours import Neighbours
 from meshd.certs.credentials import SecretHolder
 from meshd.certs.spiffe.id import SpiffeId
 from meshd.certs.spiffe.svid import SecretMaterial
@@ -95,6 +96,7 @@ class ConfigPoller:
         bundle_version: Callable[[], str],
         report_headers: Callable[[], ReportHeaders],
         shared: SharedParts | None = None,
+        neighbours: Neighbours | None = None,
     ) -> None:
         """Create a poller without a configuration.
 
@@ -105,7 +107,8 @@ class ConfigPoller:
             keystore: Stores the applied configuration, if there is one.
             bundle_version: Returns the version of the trusted roots.
             report_headers: Returns the reports for a poll.
-            shared: Has what other proxies of this process have already downloaded.
+            shared: Has the packs that the other proxies of a simulated mesh have already downloaded.
+            neighbours: The other sidecars of this process.
         """
         self._limits = control.config.limits
         self._holder = control.holder
@@ -129,7 +132,8 @@ class ConfigPoller:
         """trio's clock: when the present download began."""
         self.saved: Snapshot | None = None
         """The configuration from the disk, until it or a newer one is applied."""
-        self._parts: dict[str, bytes] = {}
+        self._neighbours = neighbours or Neighbours(None if shared is None else shared.codecs)
+        self._held = self._neighbours.join()
         # A download keeps its progress until a configuration is applied.
         self._fetched_parts: dict[str, bytes] = {}
         self._fetched_secrets: dict[str, SecretMaterial] = {}
@@ -140,7 +144,6 @@ class ConfigPoller:
         """Those that had changed again when they were fetched. If that change is undone, no new configuration follows."""
         self._max_parts = 0
         """With more parts, unused ones are searched for."""
-        self._memo = decoder.DecodeMemo(None if shared is None else shared.codecs)
         self._ignored_parts: tuple[str, ...] = ()
         self._epoch = ""
         self._generation = 0
@@ -154,30 +157,29 @@ class ConfigPoller:
         manifest = self._keystore.load_manifest() if self._keystore else None
         if self._keystore is None or manifest is None:
             return False
-        parts: dict[str, bytes] = {}
-
-        def get_part(digest: str) -> bytes:
-            assert self._keystore is not None
-            part = self._keystore.load_part(digest)
-            if part is None:
-                raise KeyError(digest)
-            parts[digest] = part
-            return part
-
         self._secrets.current = self._keystore.load_secrets()
         try:
-            snapshot = self._decode(manifest, get_part)
+            # Also the parts that a neighbour has decoded must be on this disk.
+            parts = _used_parts(manifest, self._keystore.load_part)
+            snapshot = self._decode(manifest, parts.__getitem__)
             if snapshot.on_demand:
                 snapshot = self._on_demand_store().load(snapshot)
         except ConfigError as error:
             log.warning("the stored configuration cannot be used", extra={"error": str(error)})
             return False
-        self._parts = parts
+        self._hold(parts)
         if self._on_demand is not None:
             self._on_demand.adopt(snapshot)
         self.saved = with_service_listeners(snapshot)
         self._lacks_secrets = bool(_find_unmatched(snapshot.secrets, self._secrets))
         return True
+
+    def _hold(self, parts: dict[str, bytes]) -> None:
+        """Keep the parts of a configuration, without a second copy of those that a neighbour has."""
+        find_beside = self._neighbours.parts_beside(self._held)
+        for digest in parts.keys() - self._held.encoded.keys():
+            parts[digest] = find_beside(digest) or parts[digest]
+        self._held.encoded = parts
 
     def use_saved(self, *, is_current: bool = False) -> None:
         """Apply the configuration from the disk, unless there is a newer one. ``is_current``: the control plane has it."""
@@ -341,7 +343,7 @@ class ConfigPoller:
         self.applied = version
         self._forget_refusal()
         self.saved = None
-        self._parts = parts
+        self._hold(parts)
         self._lacks_secrets = False
         self._fetched_parts = {}
         self._fetched_secrets = {}
@@ -377,7 +379,9 @@ class ConfigPoller:
 
     def _decode(self, manifest: bytes, get_part: Callable[[str], bytes]) -> Snapshot:
         try:
-            snapshot = decoder.decode(manifest, get_part, self._memo)
+            snapshot = decoder.decode(
+                manifest, get_part, self._held.memo, others=self._neighbours.memos_beside(self._held)
+            )
         except ConfigError:
             raise
         except Exception as error:
@@ -385,8 +389,8 @@ class ConfigPoller:
             report_bug(error, Owner.RESOURCE, "a new configuration")
             raise ConfigError(f"internal error while reading: {type(error).__name__}") from error
         self._check_mesh(snapshot)
-        if self._memo.ignored != self._ignored_parts:
-            self._ignored_parts = self._memo.ignored
+        if self._held.memo.ignored != self._ignored_parts:
+            self._ignored_parts = self._held.memo.ignored
             if self._ignored_parts:
                 log.warning(
                     "the configuration comes from a newer release; this proxy ignores the unknown parts",
@@ -409,13 +413,17 @@ class ConfigPoller:
             self._fetched_parts = {}
         fetched = self._fetched_parts
         fetched.update(included)
+        find_beside = self._neighbours.parts_beside(self._held)
 
         def find_part(digest: str) -> bytes | None:
-            return fetched.get(digest) or self._parts.get(digest)
+            part = fetched.get(digest) or self._held.encoded.get(digest)
+            if part is None and (part := find_beside(digest)) is not None:
+                fetched[digest] = part
+            return part
 
         for _ in range(self._limits.max_fetch_rounds):
             # The parts of the applied configuration are complete, and were checked when they arrived.
-            missing = decoder.missing_digests(manifest, find_part, whole=self._parts.keys())
+            missing = decoder.missing_digests(manifest, find_part, whole=self._held.encoded.keys())
             if not missing:
                 break
             # Usually the response already contains all new parts.
@@ -425,7 +433,7 @@ class ConfigPoller:
                 fetched.update(await fetch_parts(channel, missing[offset : offset + MAX_BATCH_PARTS]))
         else:
             raise ConfigError("the configuration has more levels than the limit")
-        all_parts = self._parts | fetched
+        all_parts = self._held.encoded | fetched
         # An earlier attempt may have left nodes without their leaves.
         if len(all_parts) <= self._max_parts and not is_resumed:
             return all_parts
@@ -453,7 +461,7 @@ class ConfigPoller:
         manifest = self._unsaved
         if keystore is None or manifest is None:
             return
-        parts = self._parts
+        parts = self._held.encoded
         before = self._on_disk or set()
         names = parts.keys() | (() if self._on_demand is None else self._on_demand.applied)
         batch: dict[str, bytes] = {}
@@ -492,7 +500,11 @@ def _find_unmatched(refs: tuple[SecretRef, ...], secrets: Mapping[str, SecretMat
 
 
 def _used_parts(manifest: bytes, find_part: Callable[[str], bytes | None]) -> dict[str, bytes]:
-    """Return exactly the parts that a complete manifest uses."""
+    """Return exactly the parts that a manifest uses.
+
+    Raises:
+        ConfigError: one is missing or invalid.
+    """
     used: dict[str, bytes] = {}
 
     def record(digest: str) -> bytes | None:
@@ -501,7 +513,8 @@ def _used_parts(manifest: bytes, find_part: Callable[[str], bytes | None]) -> di
             used[digest] = part
         return part
 
-    decoder.missing_digests(manifest, record)
+    if missing := decoder.missing_digests(manifest, record):
+        raise ConfigError("this part is missing", path=f"part {missing[0][:12]}")
     return used
 
 

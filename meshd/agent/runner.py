@@ -106,6 +106,7 @@ class Agent:
             bundle_version=lambda: self._enrolment.bundle_version,
             report_headers=self._report_headers,
             shared=deps.shared_parts,
+            neighbours=deps.neighbours,
         )
         self.call_reports = CallReportSender(deps.rng, callbacks.calls, self._save_compared_names)
         self.credential_headers: ReportHeaders = ()

@@ -20,6 +20,7 @@ from meshd.protocol.messages.proxy import Registration
 from meshd.units import KIB, MIB, SECONDS
 
 if TYPE_CHECKING:
+    from meshd.agent.neighbours import Neighbours
     from meshd.agent.shared_parts import SharedParts
 
 
@@ -101,6 +102,7 @@ class AgentDependencies:
     own_address: Callable[[], str] | None = None
     """Returns the present address of this machine, or raises ``OSError``. None: the registered address is fixed."""
     shared_parts: SharedParts | None = None
+    neighbours: Neighbours | None = None
 
 
 @attrs.frozen

@@ -1,4 +1,4 @@
-"""The parts and packs that the proxies of one process have in common. Only a simulated mesh has several proxies.
+"""The parts and packs that the proxies of a simulated mesh have in common. Real sidecars use ``neighbours.py``.
 
 A digest names exactly one content. So a proxy that takes it from here runs what it would have downloaded and stored.
 """

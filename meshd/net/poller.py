@@ -119,6 +119,8 @@ class Poller(Protocol):
     """Ends connections that wait too long while they close. ``run`` also runs these timers."""
     sleeps_in_clock: bool
     """Whether the process sleeps in this poller. Then ``after_brief_wait`` changes no deadline of Trio."""
+    after_event: Callable[[Context], None] | None
+    """Called after each ``EventCallback`` with its context, to measure who uses the CPU."""
 
     @property
     def delayed_sends(self) -> DelayedSends | None:
@@ -170,6 +172,7 @@ class EdgePoller:
         self._delayed_sends = DelayedSends()
         self.delayed_sends: DelayedSends | None = self._delayed_sends
         self.timers = Timers()
+        self.after_event: Callable[[Context], None] | None = None
         self.sleeps_in_clock = False
         self._brief_waits: deque[Timer] = deque()
         self._posted: list[tuple[Context, Callable[[], bool]]] = []
@@ -299,6 +302,8 @@ class EdgePoller:
             except Exception as error:  # noqa: BLE001
                 context.run(_abort_connection, wake, error)
                 is_handled = False
+            if self.after_event is not None:
+                self.after_event(context)
         while self._brief_waits and self._next_brief_deadline() <= self._now():
             self._brief_waits.popleft().fire()
             is_handled = False
@@ -336,6 +341,7 @@ class LevelPoller:
         immediate_sends.open = True
         self.delayed_sends: DelayedSends | None = immediate_sends
         self.timers = Timers()
+        self.after_event: Callable[[Context], None] | None = None
         # A socket has at most one running wait of each kind.
         self._callbacks: dict[socket.socket, tuple[Context, EventCallback]] = {}
         self._watched: set[tuple[socket.socket, int]] = set()
@@ -432,6 +438,8 @@ class LevelPoller:
                 context.run(wake, flags, error)
             except Exception as bug:  # noqa: BLE001
                 context.run(_abort_connection, wake, bug)
+            if self.after_event is not None:
+                self.after_event(context)
 
 
 def _post_to_trio(context: Context, report: Callable[[], bool]) -> None:

@@ -7,7 +7,7 @@ time to time. ``docs/reference/limits.md`` lists the pools.
 from __future__ import annotations
 
 import heapq
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
 OVERLOAD_TTL: Final = 60.0
@@ -58,6 +58,18 @@ class Slots:
         self._held[user] -= 1
         if not self._held[user]:
             del self._held[user]
+
+
+def fair_share(capacity: float, others: Iterable[float]) -> float:
+    """The most that one user gets: what the others leave, but at least as much as any of them keeps (max-min fairness)."""
+    sizes = sorted(others)
+    users = len(sizes) + 1
+    for size in sizes:
+        if size * users >= capacity:
+            break
+        capacity -= size
+        users -= 1
+    return capacity / users
 
 
 def largest_users(sizes: Mapping[str, int], budget: float = 0) -> frozenset[str]:

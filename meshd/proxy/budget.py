@@ -3,6 +3,8 @@
 CPython keeps most of the memory that it frees, so resident memory does not say how busy a process is. Instead, the running
 work is counted (``downstream/usage.py``), and has one budget: what the limit leaves above the size of the idle process.
 Low resident memory shows that there is room, which saves the count. High resident memory alone shows nothing.
+
+The sidecars of a process share that budget and the sockets. Each applies these rules to its ``fair_share``.
 """
 
 from __future__ import annotations

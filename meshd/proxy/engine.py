@@ -39,7 +39,7 @@ from meshd.proxy.config import CompiledSnapshot
 from meshd.proxy.dependencies import EngineDependencies
 from meshd.proxy.downstream.context import DownstreamContext
 from meshd.proxy.downstream.listeners import Acceptor, Acceptors, Sockets
-from meshd.proxy.downstream.monitor import OverloadMonitor
+from meshd.proxy.downstream.monitor import EngineLoad, OverloadMonitor
 from meshd.proxy.downstream.review import ConnectionReview
 from meshd.proxy.http.headers import RequestIds
 from meshd.proxy.http.logins import Logins
@@ -101,12 +101,14 @@ class Engine:
     has the clusters and the connections to servers.
     """
 
-    def __init__(self, deps: EngineDependencies) -> None:
+    def __init__(self, deps: EngineDependencies, monitor: OverloadMonitor | None = None) -> None:
+        """``monitor`` shares memory and sockets with the other engines of the process; None if there are none."""
         self.deps = deps
         self._upstreams = Upstreams(deps)
+        self._monitor = monitor or OverloadMonitor(deps.timers, deps.memory, deps.max_sockets)
         self.runtime = self._create_runtime()
         self._context = DownstreamContext(deps, self.runtime, self._upstreams)
-        self._monitor = OverloadMonitor(self._context)
+        self._load = EngineLoad(self._context, self._monitor)
         self._review = ConnectionReview(self._context)
         deps.list_watchers.append(self._review.follow_lists)
         deps.background_client.send = self._send_in_background
@@ -130,10 +132,10 @@ class Engine:
         deps = self.deps
         counters = ProxyCounters(deps.registry)
         counters.follow_pipes(deps.pipes)
-        # New work calls the monitor, and the monitor reads all running work. So the monitor is created later.
+        # New work calls the load, and the load reads all running work. So the load is created later.
         overload = OverloadState(
-            check=lambda: self._monitor.check(),  # noqa: PLW0108
-            can_allocate=lambda size, destination: self._monitor.can_allocate(size, destination),  # noqa: PLW0108
+            credit=self._monitor.credit,
+            can_allocate=lambda size, destination: self._load.can_allocate(size, destination),  # noqa: PLW0108
             on_refused=lambda listener: counters.overloaded.labels(listener).inc(),
         )
         return Runtime(
@@ -412,6 +414,7 @@ class Engine:
                 upstream_nursery.start_soon(run_job, self.certificate_check.run)
             upstream_nursery.start_soon(self.deps.tasks.run)
             upstream_nursery.start_soon(run_job, self.deps.backlog.run)
+            self._monitor.add(self._load)
             try:
                 await serve()
                 self.deps.backlog.catch_up()
@@ -419,8 +422,8 @@ class Engine:
                 with trio.move_on_after(FLUSH_TIMEOUT):
                     await self._filter_state.finish()
             finally:
+                self._monitor.remove(self._load)
                 self.deps.backlog.catch_up()
-                self._monitor.stop()
                 self._upstreams.stop()
                 self._filter_state.end()
                 self.deps.pipes.close()

@@ -20,35 +20,47 @@ SOCKET_SIZE = 4 * KIB
 """Memory of the kernel, which a cgroup also counts."""
 NEW_WORK_SIZE = 32 * KIB
 
+ENGINE_SIZE = 1 * MIB
+ENGINE_FILES = 32
+"""What each further sidecar of a process needs without traffic. The files include room for its first connections."""
+
 # Bytes of new work between two checks.
 MIN_CREDIT = 256 * KIB
 MAX_CREDIT = 4 * MIB
 
 
-class OverloadState:
-    """What new work must know. ``OverloadMonitor`` updates it."""
+class Credit:
+    """The bytes that the new work of a process may take until the next check."""
 
-    __slots__ = (
-        "_check",
-        "active",
-        "can_allocate",
-        "credit",
-        "is_memory_low",
-        "mirrors",
-        "on_refused",
-        "refused",
-        "reserved",
-    )
+    __slots__ = ("_check", "left")
+
+    def __init__(self, check: Callable[[], None]) -> None:
+        self._check = check
+        self.left = MIN_CREDIT
+
+    def spend(self, size: int) -> None:
+        """New work may need these bytes. The check may end running work, including that of the caller."""
+        self.left -= size
+        if self.left < 0:
+            self.left = MAX_CREDIT
+            with Contained(Owner.JOB, "the overload check"):
+                self._check()
+
+
+class OverloadState:
+    """What new work must know. The engine's ``EngineLoad`` updates it."""
+
+    __slots__ = ("active", "can_allocate", "is_memory_low", "mirrors", "on_refused", "refused", "reserved", "spend")
 
     def __init__(
         self,
         *,
-        check: Callable[[], None],
+        credit: Credit,
         can_allocate: Callable[[int, str], bool],
         on_refused: Callable[[str], None],
     ) -> None:
-        """``check`` and ``can_allocate`` are those of the monitor. ``on_refused`` counts a request by its listener."""
-        self._check = check
+        """``can_allocate`` is that of the engine's load. ``on_refused`` counts a request by its listener."""
+        self.spend = credit.spend
         self.can_allocate = can_allocate
         self.on_refused = on_refused
         self.active = False
@@ -59,15 +71,6 @@ class OverloadState:
         """For each mirror with running copies, the function that returns their bytes."""
         self.reserved = 0
         """The bytes of ``Exchange.reserve_memory`` for all running requests."""
-        self.credit = MIN_CREDIT
-
-    def spend(self, size: int) -> None:
-        """New work may need these bytes. The check may end running work, including that of the caller."""
-        self.credit -= size
-        if self.credit < 0:
-            self.credit = MAX_CREDIT
-            with Contained(Owner.JOB, "the overload check"):
-                self._check()
 
     def refuses(self, destination: str, listener: str) -> bool:
         return (destination, "") in self.refused or (destination, listener) in self.refused

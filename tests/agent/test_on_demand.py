@@ -65,7 +65,7 @@ async def test_a_confirmed_rule_applies_and_old_packs_leave_the_disk(mesh: Mesh)
     poller = sidecar.program.proxy.source.agent._poller
     stored = {path.name for path in (poller._keystore.directory / "parts").iterdir()}
     places = catalog_of(sidecar.engine.config.snapshot).places
-    assert stored == {*poller._parts, *(pack.digest for pack in places if pack is not None)}
+    assert stored == {*poller._held.encoded, *(pack.digest for pack in places if pack is not None)}
 
 
 @pytest.mark.long

@@ -54,9 +54,11 @@ from meshd.net.writes import limit_writes
 
 if TYPE_CHECKING:
     # Only a proxy with a control plane needs these.
+    from meshd.agent.neighbours import Neighbours
     from meshd.agent.shared_parts import SharedParts
     from meshd.certs.x509.keygen import KeyMaker
     from meshd.net.local.listeners import LocalPorts
+    from meshd.proxy.downstream.monitor import OverloadMonitor
     from meshd.telemetry.logs.writer import Sink
 
 logger = logging.getLogger(__name__)
@@ -124,6 +126,9 @@ class ProcessDependencies:
     forward_proxy: ForwardProxy = ForwardProxy()
     port_access: PortAccess = PortAccess()
     shared_parts: SharedParts | None = None
+    neighbours: Neighbours | None = None
+    overload_monitor: OverloadMonitor | None = None
+    """This field and the one before are None for a proxy that has its process to itself."""
     output: Sink | None = None
     """Takes the place of the standard streams for the access log."""
     shared: SharedResources | None = None

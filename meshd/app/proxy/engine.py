@@ -21,6 +21,8 @@ from meshd.telemetry.metrics.process import count_bugs
 if TYPE_CHECKING:
     from meshd.proxy.tls.handshakes import TlsKeys
 
+PROCESS_MEMORY = Memory(used=resident_bytes, shrink=release_memory)
+
 
 def make_engine(
     deps: ProcessDependencies,
@@ -47,12 +49,13 @@ def make_engine(
             limits=limits.proxy,
             http_limits=limits.http,
             max_sockets=open_files.max_sockets(open_files.current_limit()),
-            memory=Memory(used=resident_bytes, shrink=release_memory),
+            memory=PROCESS_MEMORY,
             secret=lambda name: "" if (secret := credentials.secrets.get(name)) is None else secret.key_pem,
             in_thread=deps.work,
             observers=(*fields.pop("observers", ()), RBAC_LOG),
             **fields,
-        )
+        ),
+        deps.overload_monitor,
     )
 
 

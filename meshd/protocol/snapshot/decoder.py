@@ -17,8 +17,9 @@ and each further line is a new part. This saves one request for each level of th
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
-from typing import Any, Final
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from functools import partial
+from typing import Any, Final, TypeVar
 
 import attrs
 
@@ -31,6 +32,8 @@ from meshd.protocol.snapshot.merkle import Limits, TreeReader, digest, parse, re
 from meshd.protocol.snapshot.root import Probe, ProcessSettings, SecretRef, Snapshot, Telemetry
 from meshd.protocol.snapshot.route import RouteTable, VirtualHost
 from meshd.protocol.snapshot.tunnels import Tunnels
+
+T = TypeVar("T")
 
 MANIFEST: Final = 1
 """The format of the manifest and its tree. No existing reader accepts another number, so additions to the snapshot never
@@ -94,6 +97,8 @@ def decode(
     get_part: Callable[[str], bytes],
     memo: DecodeMemo | None = None,
     limits: Limits = Limits(),
+    *,
+    others: Sequence[DecodeMemo] = (),
 ) -> Snapshot:
     """Read a snapshot. Only the digests are trusted.
 
@@ -102,14 +107,16 @@ def decode(
         get_part: Returns the bytes of a digest; raises ``KeyError`` if there are none.
         memo: Values of an earlier call to use again.
         limits: The limits of the snapshot.
+        others: The memos of other readers. Their values are used too, and they do not change.
 
     Raises:
         ConfigError: a part is missing, has the wrong digest, is too large, or contains an invalid value.
     """
     memo = memo or DecodeMemo()
     parsed_manifest = _read_manifest(manifest, limits)
-    reader = TreeReader(get_part, limits, find_cached=memo.listed.get)
-    branches = {branch: _read_branch(branch, root, reader, memo) for branch, root in parsed_manifest.branches.items()}
+    memos = (memo, *others)
+    reader = TreeReader(get_part, limits, find_cached=partial(_find_first, [each.listed for each in memos]))
+    branches = {branch: _read_branch(branch, root, reader, memos) for branch, root in parsed_manifest.branches.items()}
     snapshot = _assemble(parsed_manifest, digest(manifest), branches, memo)
     memo.listed, memo.branches = reader.listed, branches
     memo.ignored = tuple(
@@ -131,18 +138,26 @@ class Branch:
     ignored: frozenset[str]
 
 
-def _read_branch(branch: str, root: str, reader: TreeReader, memo: DecodeMemo) -> Branch:
-    before = memo.branches.get(branch)
+def _find_first(mappings: Iterable[Mapping[str, T]], key: str) -> T | None:
+    for mapping in mappings:
+        if (value := mapping.get(key)) is not None:
+            return value
+    return None
+
+
+def _read_branch(branch: str, root: str, reader: TreeReader, memos: Sequence[DecodeMemo]) -> Branch:
+    known = [memo.branches[branch] for memo in memos if branch in memo.branches]
     listed = reader.leaves(root)
-    if before is not None and before.root == root:
-        return before
-    old_leaves = before.leaves if before is not None else {}
+    for before in known:
+        if before.root == root:
+            return before
+    old_leaves = [before.leaves for before in known]
     leaves: dict[str, tuple[object, tuple[str, ...]]] = {}
     values: dict[str, Any] = {}
     for name, leaf in listed:
-        known_leaf = old_leaves.get(leaf)
+        known_leaf = _find_first(old_leaves, leaf)
         if known_leaf is None:
-            known_leaf = _read_leaf(memo.codecs, branch, reader.plain(leaf), f"{branch}[{name}]")
+            known_leaf = _read_leaf(memos[0].codecs, branch, reader.plain(leaf), f"{branch}[{name}]")
         leaves[leaf] = known_leaf
         values[name] = known_leaf[0]
     ordered = tuple(value for _, value in sorted(values.items()))

@@ -12,7 +12,7 @@ from typing import Protocol
 
 from meshd.net.address import client_address_key
 from meshd.net.http.handler import Drain, IdleConnection
-from meshd.proxy.downstream.eviction import ConnectionCapacity
+from meshd.proxy.downstream.eviction import ConnectionCapacity, end_idle
 from meshd.proxy.limits import OtherWorkers, ProxyLimits
 
 
@@ -78,6 +78,8 @@ class ConnectionLimits:
         self._count_refusal = on_refused
         self._count_evictions = on_evicted
         self.open = 0
+        self.max_open = limits.connections
+        """Below the limit while other sidecars of the process need their share of its file descriptors."""
         self.sources = ConnectionsByClient(limits.connections_per_source)
         self.acceptors: Sequence[ConnectionAcceptor] = ()
         self.idle_sessions: dict[IdleConnection, ConnectionAcceptor] = {}
@@ -92,11 +94,11 @@ class ConnectionLimits:
         others = self._others
         if acceptor.open + others.connections(acceptor.name) >= limits.connections_per_listener:
             return "listener_limit"
-        return "limit" if self.open + others.connections("") >= limits.connections else ""
+        return "limit" if self.open + others.connections("") >= self.max_open else ""
 
     def rooms(self) -> dict[ConnectionAcceptor | None, tuple[int, int]]:
         """The connections that still fit, and their limit: for each acceptor in use, and under None for the proxy."""
-        total = self._limits.connections
+        total = self.max_open
         per_listener = self._limits.connections_per_listener
         others = self._others
         rooms: dict[ConnectionAcceptor | None, tuple[int, int]] = {
@@ -116,7 +118,7 @@ class ConnectionLimits:
         reason = self.full(acceptor)
         is_listener_limit = reason == "listener_limit"
         acceptors = (acceptor,) if is_listener_limit else self.acceptors
-        max_connections = limits.connections_per_listener if is_listener_limit else limits.connections
+        max_connections = limits.connections_per_listener if is_listener_limit else self.max_open
         if self._capacity is None:
             self._capacity = ConnectionCapacity(limits.connection_wait, self._count_evictions)
         drains = [each.drain_signal for each in acceptors]
@@ -130,6 +132,15 @@ class ConnectionLimits:
         if not has_room:
             self._count_refusal(acceptor.name, reason)
         return has_room
+
+    def end_surplus(self) -> None:
+        """End idle connections above ``max_open``, without waiting for a new client."""
+        surplus = self.open - self.max_open
+        while surplus > 0 and self._end_idle_session(self.acceptors):
+            self._count_evictions(1)
+            surplus -= 1
+        if surplus > 0:
+            self._count_evictions(end_idle(surplus, [each.drain_signal for each in self.acceptors]))
 
     def _end_idle_session(self, acceptors: Sequence[ConnectionAcceptor]) -> bool:
         for connection, acceptor in self.idle_sessions.items():

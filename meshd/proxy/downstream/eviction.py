@@ -21,6 +21,14 @@ SEARCH_INTERVAL = 0.25
 """Seconds between two searches for idle connections. A search takes milliseconds with thousands of connections."""
 
 
+def end_idle(count: int, drains: Iterable[Drain]) -> int:
+    """End up to so many idle connections, and return their number."""
+    idle = heapq.nsmallest(count, (each for drain in drains for each in drain.idle()), key=lambda each: each[0])
+    for _, end in idle:
+        end()
+    return len(idle)
+
+
 class ConnectionCapacity:
     """Waits for room below a limit. Created by the engine, used by its acceptors.
 
@@ -63,7 +71,9 @@ class ConnectionCapacity:
                 continue
             now = trio.current_time()
             if now >= self._next_search:
-                ended = self._end_idle(max(1, max_connections // EVICTION_DIVISOR), drains)
+                ended = end_idle(max(1, max_connections // EVICTION_DIVISOR), drains)
+                if ended:
+                    self._on_evicted(ended)
                 # The ended connections close in a moment. Until then no new connection is refused.
                 self._next_search = now + SEARCH_INTERVAL
                 deadline = max(deadline, now + SEARCH_INTERVAL) if ended else deadline
@@ -72,14 +82,6 @@ class ConnectionCapacity:
             with trio.move_on_at(min(deadline, self._next_search)):
                 await self._room.wait()
         return True
-
-    def _end_idle(self, count: int, drains: Iterable[Drain]) -> int:
-        idle = heapq.nsmallest(count, (each for drain in drains for each in drain.idle()), key=lambda each: each[0])
-        for _, end in idle:
-            end()
-        if idle:
-            self._on_evicted(len(idle))
-        return len(idle)
 
     def connection_ended(self) -> None:
         """Wake the tasks that wait for room."""

@@ -85,6 +85,7 @@ class RunningProxy:
         count_bugs(self.registry)
         self.log_writer = LogWriter(self.sink)
         self.timers = Timers()
+        monitor = deps.pop("monitor", None)
         given: dict[str, object] = {
             "network": network,
             "resolver": StaticResolver({}),
@@ -101,7 +102,8 @@ class RunningProxy:
                 wall_clock=lambda: EPOCH + trio.current_time(),
                 registry=self.registry,
                 **given,  # type: ignore[arg-type]
-            )
+            ),
+            monitor,
         )
         self.client = FakeClient(network, nursery)
 

@@ -202,6 +202,7 @@ def _agent_dependencies(
         # Without an address in its flags, a sidecar follows the address of its machine.
         own_address=find_route(access).source if identity.registration.anywhere else None,
         shared_parts=deps.shared_parts,
+        neighbours=deps.neighbours,
     )
 
 
