@@ -18,7 +18,7 @@ from benchmarks import counters
 from benchmarks.figures import Figure, Goal, Sample, Samples, ratio, table
 from benchmarks.lab import LOAD_CPU, Lab, cpu_seconds, free_port
 from benchmarks.load import TYPICAL_HEADERS, Door
-from benchmarks.pair import BASELINE, NO_REUSE, grpc_load, grpc_pairs, pairs
+from benchmarks.pair import BASELINE, NO_REUSE, SHARED, grpc_load, grpc_pairs, pairs
 from benchmarks.pki import Pki
 from benchmarks.targets import gateways, variant
 
@@ -98,6 +98,11 @@ def _baseline_figures(what: str, samples: Samples) -> list[Figure]:
             figures.append(Figure(f"{what}, {other}", share, "of envoy's"))
         if (share := ratio(samples, "meshd", other)) is not None:
             figures.append(Figure(f"{what}, beside {other}", share, f"of {other}'s"))
+    if (share := ratio(samples, SHARED, "envoy")) is not None:
+        figures.append(Figure(f"{what}, in one process", share, "of envoy's"))
+    for other in ("meshd", BASELINE):
+        if (share := ratio(samples, other, SHARED)) is not None:
+            figures.append(Figure(f"{what}, CPU time in one process", share, f"times that of {other}"))
     return figures
 
 

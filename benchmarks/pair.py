@@ -29,6 +29,9 @@ BASELINE = "baseline"
 """The name of the pair of ``--baseline``."""
 NO_REUSE = "no-reuse"
 """The name of the pair with ``tcpConnectionReuse: false``."""
+SHARED = "shared"
+"""The name of the pair in one process."""
+_GROUP = Path(__file__).parents[1] / "tests/support/system/group.py"
 _GRPC_CALLS = (sys.executable, "-m", "benchmarks.grpc_calls")
 
 
@@ -82,6 +85,8 @@ def pairs(lab: Lab, port: int, protocol: str = "http", *, round_trip: float = 0)
         round_trip: Seconds between the two sidecars.
     """
     ways = {"meshd": meshd_pair, "envoy": _envoy_pair}
+    if not round_trip and SHARED in lab.terms.peers:
+        ways[SHARED] = partial(meshd_pair, is_shared=True)
     if protocol == "tcp":
         ways[NO_REUSE] = partial(meshd_pair, reuse=False)
     if lab.terms.baseline is not None:
@@ -112,12 +117,18 @@ def _template(name: str, protocol: str) -> str:
 
 
 def meshd_pair(
-    lab: Lab, protocol: str, ports: Mapping[str, int], baseline: Path | None = None, *, reuse: bool = True
+    lab: Lab,
+    protocol: str,
+    ports: Mapping[str, int],
+    baseline: Path | None = None,
+    *,
+    reuse: bool = True,
+    is_shared: bool = False,
 ) -> tuple[int, ...]:
     """Start a control plane and two sidecars. Returns the process IDs of the sidecars."""
     name, home, prefix = "meshd", lab.folder, []
-    if not reuse or baseline is not None:
-        name = BASELINE if reuse else NO_REUSE
+    if is_shared or not reuse or baseline is not None:
+        name = SHARED if is_shared else BASELINE if reuse else NO_REUSE
         # Sidecars find their control plane in these directories.
         home = lab.folder / name
         prefix = ["env", f"HOME={home}", f"MESHD_RUNTIME_DIR={home / 'run'}"]
@@ -136,6 +147,10 @@ def meshd_pair(
     server += ["--inbound", at["INBOUND"], "--advertise", at["ENDPOINT"]]
     outbound = ["127.0.0.1:0", "--bind", f"backend:80={at['OUTBOUND']}"] if protocol == "tcp" else [at["OUTBOUND"]]
     client = meshd("sidecar", "--service", "client", "--inbound", "127.0.0.1:0", "--outbound", *outbound)
+    if is_shared:
+        group = [sys.executable, "-P", str(_GROUP), *server[server.index("sidecar") :], "+"]
+        group += client[client.index("sidecar") :]
+        return (lab.start(name, [*prefix, *group], ports["INBOUND"], ports["OUTBOUND"]),)
     return (
         lab.start(f"{name}-server", [*prefix, *server], ports["INBOUND"]),
         lab.start(f"{name}-client", [*prefix, *client], ports["OUTBOUND"]),

@@ -1,1 +1,1 @@
-"""Runs the manual's configurations in the default mode, with workers and with Envoy, and compares the results."""
+"""Runs the manual's configurations in the default mode, with workers, in one process and with Envoy."""

@@ -14,7 +14,7 @@ import trio
 
 from tests.interop.modes.calls import Call, Observations
 from tests.interop.modes.cases import Case, Result, find_problems
-from tests.interop.modes.mesh import PROXIES, Mesh, use_local_resolver
+from tests.interop.modes.mesh import PROXIES, SHARED, Mesh, use_local_resolver
 from tests.interop.modes.probes import probes
 from tests.interop.modes.servers import ADDRESSES, Certificates
 from tests.support.fakes.connections import open_sockets
@@ -22,7 +22,7 @@ from tests.support.servers.envoy import envoy_path
 from tests.support.system.namespaces import alone_with
 from tests.support.system.programs import PATIENCE
 
-MODES = {"default": (), "workers": ("--workers", "2")}
+MODES = {"default": (), "workers": ("--workers", "2"), "one-process": SHARED}
 """The flags of the modes without Envoy."""
 
 

@@ -18,7 +18,7 @@ from meshd.protocol.snapshot.root import Snapshot
 from tests.interop.modes.servers import GATEWAY, WORKLOADS, Certificates, Servers
 from tests.support.builders.resources import resource
 from tests.support.system.http import fetch, get
-from tests.support.system.programs import Program, Waiting, output_of, replace_file, until
+from tests.support.system.programs import GroupProcess, Program, Waiting, output_of, replace_file, until
 
 PROXIES = {
     "gateway": f"gateway --port 80={GATEWAY}:80 --port 443={GATEWAY}:443",
@@ -26,6 +26,8 @@ PROXIES = {
     "shop": f"sidecar --service shop --version v1 --upstream :8080 --advertise {WORKLOADS}",
 }
 """The commands of the proxies that each case has. One with ``--workers`` is the same in all modes."""
+SHARED = ("+",)
+"""In the place of flags: all proxies run in one process, and call each other in memory."""
 CONSOLE = "http://127.0.0.1:15014"
 NEW_MOUNTS = 0x20000
 """``CLONE_NEWNS`` of ``sched.h``."""
@@ -58,7 +60,7 @@ class Mesh:
         self._control = Program(home, "control", "--store", "store")
 
     def close(self) -> None:
-        for proxy in self.proxies.values():
+        for proxy in set(self.proxies.values()):
             proxy.signal(signal.SIGTERM)
         try:
             for proxy in self.proxies.values():
@@ -92,19 +94,34 @@ class Mesh:
         return [name for name, proxy in self.proxies.items() if "--envoy" in proxy.arguments]
 
     def _run_proxies(self, commands: Mapping[str, str]) -> None:
+        if self._flags == SHARED:
+            self._run_in_one_process(commands)
+            return
         for name, command in self._commands.items():
             if commands.get(name) != command:
                 self.proxies.pop(name).stop()
         self._commands = dict(commands)
         for name, command in commands.items():
             if name not in self.proxies:
-                offset = self._offsets.setdefault(name, 100 * (len(self._offsets) + 1))
-                flags = (f"--port-offset={offset}", "--drain-timeout=0", f"--access-log={name}.log")
-                if "--workers" not in command:
-                    flags += self._flags
-                self.proxies[name] = Program(self.home, *command.split(), *flags)
+                flags = () if "--workers" in command else self._flags
+                self.proxies[name] = Program(self.home, *self._arguments(name, command), *flags)
         for proxy in self.proxies.values():
             proxy.wait_for("INFO ready")
+
+    def _run_in_one_process(self, commands: Mapping[str, str]) -> None:
+        if commands == self._commands:
+            return
+        for group in set(self.proxies.values()):
+            group.stop()
+        self._commands = dict(commands)
+        arguments = [word for name, command in commands.items() for word in (*self._arguments(name, command), *SHARED)]
+        group = GroupProcess(self.home, *arguments)
+        self.proxies = dict.fromkeys(commands, group)
+        group.wait_for(f"(?s)(INFO ready.*?){{{len(commands)}}}")
+
+    def _arguments(self, name: str, command: str) -> tuple[str, ...]:
+        offset = self._offsets.setdefault(name, 100 * (len(self._offsets) + 1))
+        return (*command.split(), f"--port-offset={offset}", "--drain-timeout=0", f"--access-log={name}.log")
 
     def _wait(self, condition: Callable[[], bool]) -> None:
         until(condition, f"the proxies do not run the configuration: see {self.home}")

@@ -136,6 +136,8 @@ def environment(home: Path) -> dict[str, str]:
 class Program:
     """A running ``meshd``; its output is in a file that grows."""
 
+    MAIN: tuple[str, ...] = ("-m", "meshd")
+
     def __init__(self, home: Path, *arguments: str, python: tuple[str, ...] = (), forked: bool = False) -> None:
         """Start it.
 
@@ -161,7 +163,7 @@ class Program:
                 self.process = Forked(arguments, environment(home), home, file)
                 return
             self.process = subprocess.Popen(
-                [sys.executable, *python, "-m", "meshd", *arguments],
+                [sys.executable, *python, *self.MAIN, *arguments],
                 env=environment(home),
                 stdin=subprocess.DEVNULL,
                 stdout=file,
@@ -203,6 +205,12 @@ class Program:
     def stop(self) -> int:
         self.signal(signal.SIGTERM)
         return self.wait()
+
+
+class GroupProcess(Program):
+    """Several proxies in one process. ``+`` separates their arguments."""
+
+    MAIN = ("-P", str(Path(__file__).with_name("group.py")))
 
 
 @contextmanager
