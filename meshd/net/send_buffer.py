@@ -88,6 +88,11 @@ class SendBuffer:
         """Whether a task waits here."""
         return self._writer is not None
 
+    @property
+    def is_empty(self) -> bool:
+        """Whether the socket has got all data, and can take more."""
+        return self.writable and not self._held_size and self._rest is None
+
     def send_nowait(self, data: bytes) -> int:
         """See ``Connection.send_nowait``. Accepted data may be held until the current round of tasks is over."""
         # When it is writable, no other task is sending, and there is no rest of held data.
@@ -138,6 +143,17 @@ class SendBuffer:
                 await self._wait_writable()
             except OSError as error:
                 raise self._explain(error) from error
+
+    def splice_nowait(self, pipe: int, max_size: int) -> int:
+        """As ``splice_from``, but returns 0 when there is no room."""
+        if not (self.flush() and self.writable):
+            return 0
+        try:
+            return os.splice(pipe, self._sock.fileno(), max_size, flags=os.SPLICE_F_NONBLOCK)  # type: ignore[attr-defined, no-any-return, unused-ignore]
+        except BlockingIOError:
+            return 0
+        except OSError as error:
+            raise self._explain(error) from error
 
     async def send_eof(self) -> None:
         if self._ended and self._error is None:

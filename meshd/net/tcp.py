@@ -132,6 +132,7 @@ class SocketConnection:
         "_recv",
         "_sock",
         "destination",
+        "flow",
         "has_copied_keepalive",
         "is_local",
         "local",
@@ -149,6 +150,8 @@ class SocketConnection:
         self.tls: TlsInfo | None = None
         self.on_hangup: Callable[[], None] | None = None
         self.has_copied_keepalive = False
+        self.flow: Flow | None = None
+        """The relay that reads this connection. A sidecar of this process can hand its data to it."""
         self.is_local = False
         """Whether it is a ``LocalConnection``, whose module most processes do not load."""
         self._sock = sock
@@ -293,6 +296,9 @@ class SocketConnection:
 
     def splice_from(self, pipe: int, max_size: int) -> Coroutine[Any, Any, int]:
         return self._outgoing.splice_from(pipe, max_size)
+
+    def splice_nowait(self, pipe: int, max_size: int) -> int:
+        return self._outgoing.splice_nowait(pipe, max_size)
 
     def send_nowait(self, data: bytes) -> int:
         return self._outgoing.send_nowait(data)
@@ -778,12 +784,16 @@ class Flow:
         if not piece:
             self.has_ended = True
             return False
-        if not self.sink.holds(len(piece)) or (self._starts_timer is not None and self._starts_timer()):
+        if not self.sink.holds(len(piece)) or not self.is_ready():
             self.source.unread(piece)
             return False
         self.count_bytes(len(piece))
         self.sink.send_nowait(piece)
         return True
+
+    def is_ready(self) -> bool:
+        """Whether ``count_bytes`` may be called outside of a task."""
+        return self._starts_timer is None or not self._starts_timer()
 
 
 async def relay_small_pieces(first: Flow, second: Flow) -> None:
@@ -793,7 +803,11 @@ async def relay_small_pieces(first: Flow, second: Flow) -> None:
     assert second_socket is not None
     first_consumer = _Consumer(first.source, first.forward, wakes_tasks=False)
     second_consumer = _Consumer(second.source, second.forward, wakes_tasks=False)
-    await first_socket.feed_both(first_consumer, second_socket, second_consumer)
+    first_socket.flow, second_socket.flow = first, second
+    try:
+        await first_socket.feed_both(first_consumer, second_socket, second_consumer)
+    finally:
+        first_socket.flow = second_socket.flow = None
     # A traceback refers to its consumer. Without these references, both need no garbage collection.
     first.error, first_consumer.error = first_consumer.error, None
     second.error, second_consumer.error = second_consumer.error, None
@@ -820,6 +834,19 @@ async def relay_until_end(
         ConnectionLost: one of the connections failed. Data in transit is lost.
     """
     flow = Flow(source, sink, count_bytes, starts_timer)
+    if isinstance(source, SocketConnection):
+        source.flow = flow
+    try:
+        await _relay_flow(flow, pipes)
+    finally:
+        if isinstance(source, SocketConnection):
+            source.flow = None
+    if source.truncated:
+        raise ConnectionLost(f"{source.peer} ended the connection without a TLS close_notify, so data may be missing")
+
+
+async def _relay_flow(flow: Flow, pipes: Pipes) -> None:
+    source, sink, count_bytes = flow.source, flow.sink, flow.count_bytes
     if socket_of(source) is not None and socket_of(sink) is not None:
         await receive_while(source, flow.forward, wakes_tasks=False)
     while not flow.has_ended and (data := await source.receive()):
@@ -832,8 +859,6 @@ async def relay_until_end(
         if sink.holds(size):
             # After a small piece, more small ones are likely.
             await receive_while(source, flow.forward, wakes_tasks=socket_of(sink) is None)
-    if source.truncated:
-        raise ConnectionLost(f"{source.peer} ended the connection without a TLS close_notify, so data may be missing")
 
 
 LAST_DATA_TIMEOUT: Final = 5.0

@@ -16,9 +16,11 @@ from meshd.errors import ConnectionLost
 from meshd.net.address import Address
 from meshd.net.handover import TransferableResources
 from meshd.net.local import tls as local_tls
+from meshd.net.local.connection import LocalSocket
 from meshd.net.local.listeners import LocalListeners, LocalPorts
 from meshd.net.network import SocketNetwork
 from meshd.net.tcp import is_local
+from meshd.proxy.downstream import tcp
 from tests.support.builders.pki import make_crl
 from tests.support.builders.resources import resource
 from tests.support.builders.tls import CA, OTHER_CA, issue
@@ -38,6 +40,7 @@ from tests.support.mesh.tcp_pair import (
     rule,
 )
 from tests.support.system.programs import needs_linux
+from tests.support.wakeups import IS_CHECKED
 
 SIDECAR = ContextVar("the sidecar whose code runs", default="")
 
@@ -91,6 +94,17 @@ async def sidecars(nursery):
             await shared.start(name)
         await until(lambda: any(key[0] == HOSTS["db"] for key in shared.listeners.callees))
         yield shared
+
+
+@pytest.fixture
+def log_lines(caplog):
+    """Each record, with the sidecar that has logged it."""
+    lines, handler = [], logging.Handler()
+    handler.emit = lambda record: lines.append((SIDECAR.get(), record))
+    caplog.set_level(logging.INFO, "meshd")
+    logging.getLogger("meshd").addHandler(handler)
+    yield lines
+    logging.getLogger("meshd").removeHandler(handler)
 
 
 @pytest.fixture
@@ -149,6 +163,37 @@ async def test_greetings_half_closes_and_large_transfers(sidecars, size, order):
     await sidecars.wait_closed()
     for proxy in sidecars.proxies.values():
         assert (await proxy.logs())[0]["bytes_sent" if order > 0 else "bytes_received"] == size
+
+
+@pytest.mark.parametrize("is_declined", [False, True], ids=["handover", "TLS"])
+async def test_the_relay_of_the_other_side_gets_only_its_own_data(sidecars, monkeypatch, is_declined):
+    if is_declined:
+        monkeypatch.setattr(local_tls, "_run_handshake", lambda *_contexts: None)
+    client, server = await sidecars.open(b"\0")
+    await server.receive()
+    queued, post = [], LocalSocket.post
+    monkeypatch.setattr(LocalSocket, "post", lambda end, flags: queued.append(flags) or post(end, flags))
+    for sender, receiver in [(server, client), (client, server)] * 2:
+        await sender.send(b"message")
+        assert await receiver.receive() == b"message"
+    # Compiled methods cannot be replaced.
+    assert bool(queued) == (is_declined and IS_CHECKED)
+
+
+@pytest.mark.skipif(not IS_CHECKED, reason="compiled methods cannot be replaced")
+async def test_a_bug_in_the_relay_of_the_callee_is_its_own(sidecars, monkeypatch, expected_bugs, log_lines):
+    def count(relay, size):
+        if SIDECAR.get() == "db" and size == len(b"fatal"):
+            raise RuntimeError
+
+    monkeypatch.setattr(tcp._Relay, "_count_received", count)
+    client, server = await sidecars.open(b"\0")
+    await server.receive()
+    await client.send(b"fatal")
+    await expect_reset(client)
+    assert [sidecar for sidecar, record in log_lines if record.exc_info] == ["db"]
+    await sidecars.wait_closed()
+    await sidecars.call()
 
 
 @pytest.mark.parametrize("order", [1, -1])
@@ -246,13 +291,10 @@ async def test_a_callee_without_tls_passes_a_real_client_hello_on(sidecars):
     assert b"secret" not in data
 
 
-async def test_the_callee_runs_with_its_own_context_variables(sidecars, caplog):
-    seen = []
-    caplog.handler.addFilter(lambda record: seen.append((record.name, SIDECAR.get())) or True)
-    caplog.set_level(logging.INFO, "meshd")
+async def test_the_callee_runs_with_its_own_context_variables(sidecars, log_lines):
     sidecars.apply("db", DENY)
     await sidecars.expect_refusal()
-    assert {sidecar for name, sidecar in seen if name == "meshd.proxy.downstream.context"} == {"db"}
+    assert [sidecar for sidecar, record in log_lines if record.msg == "connection refused"] == ["db"]
 
 
 async def test_a_callee_that_drains_finishes_its_calls_and_gets_no_new_one(sidecars, nursery):

@@ -3,10 +3,15 @@
 It is a ``SocketConnection`` whose socket is in memory. So relays and HTTP use it with the same code as a kernel's socket,
 and it has the same back-pressure, half-close and resets.
 
-One side never calls the other. It posts an event, and the poller reports this between two rounds of tasks, with the
-context variables of the receiving side. So each side keeps its own log, and its own bugs.
+A side posts an event, and the poller reports this between two rounds of tasks, with the context variables of the
+receiving side. So each side keeps its own log, and its own bugs.
 
-Large transfers are not copied. The sender lends its pipe (``net/tcp.py``), and the receiver moves the pages into its own.
+*Handover.* While the other side's TCP relay waits for data, the sender writes to that relay's socket itself, and lets it
+count the bytes (``LocalConnection.forward``). So one relay remains, with one read and one write for each piece. Whatever needs a wait
+or has failed goes the usual way, and the other side's task then handles it.
+
+Large transfers are never copied. If that socket is full, the sender lends its pipe (``net/tcp.py``), and the receiver
+moves the pages into its own.
 """
 
 from __future__ import annotations
@@ -17,12 +22,14 @@ import socket
 from collections import deque
 from collections.abc import Callable, Coroutine
 from contextvars import Context, copy_context
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, cast
 
 import trio
 
+from meshd.errors import MeshdError, strip_traceback
 from meshd.net.address import Address
-from meshd.net.owners import Abortable
+from meshd.net.owners import Abortable, abort_owner, call_soon
 from meshd.net.poller import (
     FAILED,
     HUNG_UP,
@@ -76,6 +83,8 @@ class LocalSocket:
         self.other: LocalSocket | None = None
         """None when one of the two is closed."""
         self._receiver: tuple[Context, EventCallback] | None = None
+        self.connection: LocalConnection | None = None
+        """The user of this end, until it is closed."""
         self._events = 0
         """Those that are posted, and not reported yet."""
         self._pieces: Final[deque[bytes]] = deque()
@@ -115,8 +124,15 @@ class LocalSocket:
 
     def abort(self, error: Exception) -> None:
         """The connection's code has failed at an event."""
-        if self._receiver is not None:
-            cast("Any", self._receiver[1]).__self__.abort(error)
+        if self.connection is not None:
+            self.connection.abort(error)
+
+    def hand_over(self, data: bytes, pipe: int, size: int) -> int:
+        """Give ``size`` bytes of the data, or of a pipe without data, to the relay of this end. Returns how many it took."""
+        connection, receiver = self.connection, self._receiver
+        if connection is None or connection.flow is None or receiver is None or self.size or self.has_end:
+            return 0
+        return receiver[0].run(connection.forward, data, pipe, size)
 
     def recv(self, max_size: int) -> bytes:
         pieces = self._pieces
@@ -189,10 +205,14 @@ class LocalSocket:
             other.is_sender_waiting = True
             raise BlockingIOError
         piece = data if isinstance(data, bytes) and len(data) <= CHUNK else bytes(data[:CHUNK])
-        other._pieces.append(piece)
-        other.size += len(piece)
-        other.is_sender_waiting |= len(piece) < len(data)
-        other.post(READABLE)
+        taken = other.hand_over(piece, -1, len(piece))
+        if taken < len(piece):
+            other._pieces.append(piece[taken:] if taken else piece)
+            other.size += len(piece) - taken
+            other.is_sender_waiting |= len(piece) < len(data)
+            other.post(READABLE)
+        elif len(piece) < len(data):
+            self.post(WRITABLE)
         return len(piece)
 
     def send_from_pipe(self, pipe: int, size: int) -> int:
@@ -203,6 +223,9 @@ class LocalSocket:
         other = self._find_receiver()
         if other is None:
             raise _error(self.error_code)
+        taken = 0 if other._pipe_size else other.hand_over(b"", pipe, size)
+        if taken:
+            return taken
         other._pipe, other._pipe_size = pipe, size
         other.post(READABLE)
         raise BlockingIOError
@@ -243,6 +266,7 @@ class LocalSocket:
 
     def close(self) -> None:
         self._is_closed = True
+        self.connection = None
         self.decline_offer()
         self.take_pipe_back()
         other, self.other = self.other, None
@@ -308,6 +332,7 @@ class LocalConnection(SocketConnection):
     def __init__(self, end: LocalSocket, poller: LocalPoller, local: Address, peer: Address) -> None:
         super().__init__(cast("socket.socket", end), poller, local, peer)
         self.end: Final = end
+        end.connection = self
         self.is_local = True
         self.ssl_object: ssl.SSLObject | None = None
         """This side of the handshake, which all connections between the same two certificates share."""
@@ -321,6 +346,39 @@ class LocalConnection(SocketConnection):
     def find_offer(self) -> TlsOffer | None:
         """The caller's offer, unless bytes precede it. Those would otherwise count as a part of the secured stream."""
         return None if self._put_back or self.end.size else self.end.offer
+
+    def send_nowait(self, data: bytes) -> int:
+        other = self.end.other
+        if other is not None and other.connection is not None and self._outgoing.is_empty:
+            flow = other.connection.flow
+            # After ``holds``, the caller relies on a send of all bytes.
+            if flow is not None and flow.sink.holds(len(data)) and other.hand_over(data, -1, len(data)):
+                return len(data)
+        return self._outgoing.send_nowait(data)
+
+    def forward(self, data: bytes, pipe: int, size: int) -> int:
+        """Do what the waiting relay would do with this data. No exception leaves this side."""
+        flow = self.flow
+        if flow is None or self._reader is None or self._put_back or not flow.is_ready():
+            return 0
+        sink = flow.sink
+        if flow.source is not self or not isinstance(sink, SocketConnection) or sink.is_local:
+            # With TLS on this connection, these bytes are not the relay's data.
+            return 0
+        try:
+            sent = sink.send_nowait(data) if pipe < 0 else sink.splice_nowait(pipe, size)
+            if sent:
+                flow.count_bytes(sent)
+        except (MeshdError, trio.ClosedResourceError) as error:
+            # The relay's own send fails in the same way.
+            strip_traceback(error)
+            return 0
+        except Exception as error:  # noqa: BLE001
+            # The data may have been sent, so it must not be sent again. Without a socket, later data cannot follow a gap.
+            self.poller.unregister(self._sock)
+            call_soon(partial(abort_owner, self, error, "a relay"), self)
+            return size
+        return sent
 
     def splice_into(self, pipe: int, max_size: int) -> int | None:
         assert not self._put_back, "data that was put back must be received first"

@@ -23,12 +23,12 @@ from tests.support.seeds import more_ranges, range_id
 from tests.support.system.programs import needs_linux
 
 
-def check_seeds(seeds, *, sockets=False):
+def check_seeds(seeds, **network):
     successes = 0
     for seed in seeds:
-        history = simulate(seed, sockets=sockets)
+        history = simulate(seed, **network)
         if history.violations:
-            lines = [f"seed {seed}:", *history.violations, f"repeat it: {repeat_command(seed, sockets=sockets)}"]
+            lines = [f"seed {seed}:", *history.violations, f"repeat it: {repeat_command(seed, **network)}"]
             pytest.fail("\n".join(map(str, lines)), pytrace=False)
         successes += sum(side.service == "client" and has_succeeded(side) for side in history.sides)
     assert successes > len(seeds) / 4
@@ -53,6 +53,14 @@ def test_more_seeds(seeds):
 @pytest.mark.parametrize("seeds", [range(80, 104), *more_ranges(200)], ids=range_id)
 def test_seeds_on_sockets(seeds):
     check_seeds(seeds, sockets=True)
+
+
+@needs_linux
+@pytest.mark.slow
+@pytest.mark.parametrize("seeds", [range(80, 104), *more_ranges(200)], ids=range_id)
+def test_seeds_in_one_process(seeds):
+    chains = [seed for seed in seeds if len(generate(seed).setup.chain) > 1]
+    check_seeds(chains, sockets=True, shared=True)
 
 
 def seeds_with_tcp_reuse(first, count):

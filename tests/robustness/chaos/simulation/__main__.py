@@ -19,8 +19,11 @@ from tests.robustness.chaos.simulation.runner import repeat_command, simulate
 from tests.robustness.chaos.simulation.scenario import TICK
 
 
-def show(seed: int, *, sockets: bool) -> bool:
-    scenario, history = generate(seed, sockets=sockets), simulate(seed, sockets=sockets, access_logs=True)
+def show(seed: int, *, sockets: bool, shared: bool) -> bool:
+    scenario, history = (
+        generate(seed, sockets=sockets),
+        simulate(seed, sockets=sockets, shared=shared, access_logs=True),
+    )
     print(scenario.setup, scenario.buffers, sep="\n")
     for limits in (scenario.limits, scenario.http_limits):
         print(attrs.asdict(limits, filter=lambda field, value: value != field.default))
@@ -33,11 +36,11 @@ def show(seed: int, *, sockets: bool) -> bool:
     return not history.violations
 
 
-def search(first: int, count: float, seconds: float, *, sockets: bool) -> bool:
+def search(first: int, count: float, seconds: float, *, sockets: bool, shared: bool) -> bool:
     failures, seed, started = defaultdict(list), first, time.process_time()
     while seed - first < count and time.process_time() - started < seconds:
         try:
-            violations = simulate(seed, sockets=sockets).violations
+            violations = simulate(seed, sockets=sockets, shared=shared).violations
         except (KeyboardInterrupt, BaseExceptionGroup):
             # Trio puts Ctrl-C into a group. All errors become violations.
             break
@@ -45,7 +48,7 @@ def search(first: int, count: float, seconds: float, *, sockets: bool) -> bool:
             # The other violations of a run are often consequences of the first.
             kind = f"{violations[0].check}: {violations[0].problem}"
             if kind not in failures:
-                print(f"{kind}\n    {repeat_command(seed, sockets=sockets)}", flush=True)
+                print(f"{kind}\n    {repeat_command(seed, sockets=sockets, shared=shared)}", flush=True)
             failures[kind].append(seed)
         seed += 1
     failed = sum(map(len, failures.values()))
@@ -62,12 +65,14 @@ def main() -> bool:
     parser.add_argument("--count", type=int, default=math.inf, help="the most seeds to try")
     parser.add_argument("--seconds", type=float, default=60, help="the most CPU time to use (default: 60)")
     parser.add_argument("--sockets", action="store_true", help="use real sockets")
+    parser.add_argument("--shared", action="store_true", help="the same, and the proxies call each other in memory")
     options = parser.parse_args()
+    network = {"sockets": options.sockets or options.shared, "shared": options.shared}
     if options.seed is not None:
-        return show(options.seed, sockets=options.sockets)
+        return show(options.seed, **network)
     gc.freeze()
     gc.set_threshold(20_000, 20, 20)
-    return search(options.first, options.count, options.seconds, sockets=options.sockets)
+    return search(options.first, options.count, options.seconds, **network)
 
 
 if __name__ == "__main__":

@@ -11,7 +11,12 @@ import trio
 
 from meshd.errors import ConnectionLost, ConnectionRefused
 from meshd.net.address import Address, is_loopback
+from meshd.net.handover import TransferableResources
+from meshd.net.local.listeners import LocalListeners, LocalPorts
 from meshd.net.memory import CHUNK, LOOPBACK, MemoryNetwork, Wire
+from meshd.net.namespace import PROCESS_NAMESPACE
+from meshd.net.network import SocketNetwork
+from meshd.net.poller import Poller
 from meshd.units import KIB
 from tests.robustness.chaos.simulation.configuration import ENTRIES, INBOUND_PORT, PORT
 from tests.robustness.chaos.simulation.scenario import Scenario
@@ -77,7 +82,24 @@ class OnSockets:
         connection.close()
 
 
+class InOneProcess(OnSockets):
+    """The same, but the proxies call each other's inbound listeners in memory."""
+
+    def __init__(self, poller: Poller) -> None:
+        super().__init__(None)
+        self._poller, self._local_listeners = poller, LocalListeners()
+
+    def for_proxy(self, host: str) -> _Machine:
+        resources = TransferableResources()
+        ports = LocalPorts(self._local_listeners, self._poller, PROCESS_NAMESPACE, resources)
+        machine = _Machine(ports.wrap(SocketNetwork(self._poller, resources)), host, self._listeners)
+        machine.local_ports = ports
+        return machine
+
+
 class _Machine:
+    local_ports: LocalPorts | None = None
+
     def __init__(self, network, host: str, listeners: dict[Address, Address]) -> None:
         self._network, self._host, self._listeners = network, host, listeners
 

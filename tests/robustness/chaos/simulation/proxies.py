@@ -105,7 +105,8 @@ class Proxy:
 
     async def run(self, snapshot_of: Callable, task_status=trio.TASK_STATUS_IGNORED) -> None:
         scenario = self._scenario
-        self._sockets = sockets = _Sockets(self._network.for_proxy(self.host))
+        machine = self._network.for_proxy(self.host)
+        self._sockets = sockets = _Sockets(machine)
         _SOCKETS.set(sockets)
         OWN_PROBLEMS.set(Problems())
         try:
@@ -113,6 +114,7 @@ class Proxy:
                 running = await RunningProxy.start(
                     process_nursery,
                     network=sockets,
+                    local_ports=getattr(machine, "local_ports", None),
                     tls=MeshTls(lambda: _tls_keys(self.role)),
                     rng=Random(f"{scenario.seed} {self.name}"),
                     bindings=self._bindings(),

@@ -18,7 +18,7 @@ from meshd.net.owners import BUG_FILE_VARIABLE
 from tests.robustness.chaos.simulation import checks, configuration
 from tests.robustness.chaos.simulation.generation import generate
 from tests.robustness.chaos.simulation.history import CHECKS, OPEN, History, Violation
-from tests.robustness.chaos.simulation.networks import InMemory, OnSockets
+from tests.robustness.chaos.simulation.networks import InMemory, InOneProcess, OnSockets
 from tests.robustness.chaos.simulation.peers import Peers, wait
 from tests.robustness.chaos.simulation.proxies import BodyBuffers, BugHandler, Proxy, describe_crash
 from tests.robustness.chaos.simulation.scenario import TICK, Fault, Scenario
@@ -37,15 +37,16 @@ KERNEL_PAUSES = (0.05, 0.5, 2, 5)
 """Real seconds between the last checks on sockets."""
 
 
-def simulate(seed: int, *, sockets: bool = False, access_logs: bool = False) -> History:
-    """Run and check the scenario of a seed."""
+def simulate(seed: int, *, sockets: bool = False, shared: bool = False, access_logs: bool = False) -> History:
+    """Run and check the scenario of a seed. ``shared``: on sockets, the proxies call each other in memory."""
     scenario, history = generate(seed, sockets=sockets), History()
     buffers = BodyBuffers(scenario.buffers)
 
     async def main() -> None:
         if sockets:
             async with open_socket_network() as network:
-                await _Run(scenario, history, buffers, OnSockets(network)).run(access_logs=access_logs)
+                machines = InOneProcess(network._poller) if shared else OnSockets(network)
+                await _Run(scenario, history, buffers, machines).run(access_logs=access_logs)
         else:
             await _Run(scenario, history, buffers, InMemory(scenario)).run(access_logs=access_logs)
 
@@ -70,8 +71,8 @@ def simulate(seed: int, *, sockets: bool = False, access_logs: bool = False) -> 
     return history
 
 
-def repeat_command(seed: int, *, sockets: bool = False) -> str:
-    return f"python -m {__package__} --seed {seed}{' --sockets' * sockets}"
+def repeat_command(seed: int, *, sockets: bool = False, shared: bool = False) -> str:
+    return f"python -m {__package__} --seed {seed}{' --sockets' * sockets}{' --shared' * shared}"
 
 
 def _nonzero(counters: list[dict[str, int]]) -> Counter[str]:
