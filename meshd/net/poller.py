@@ -222,6 +222,8 @@ class EdgePoller:
             for context, report in posted:
                 if not _report(context, report):
                     is_handled = False
+                if self.after_event is not None:
+                    self.after_event(context)
             self._delayed_sends.flush()
             if not self._posted:
                 return is_handled

@@ -75,7 +75,7 @@ class SharedSidecars(Sidecars):
 
     async def start(self, name, **limits):
         token = SIDECAR.set(name)
-        await super().start(name, **limits)
+        await super().start(name, drain_timeout=0.01, **limits)
         SIDECAR.reset(token)
 
     def inbound(self):
@@ -92,6 +92,7 @@ async def sidecars(nursery):
         shared = SharedSidecars(nursery, (await open_sockets(nursery))._poller, stack)
         for name in HOSTS:
             await shared.start(name)
+        shared.apply("db", ON, authentication("STRICT"))
         await until(lambda: any(key[0] == HOSTS["db"] for key in shared.listeners.callees))
         yield shared
 

@@ -304,6 +304,7 @@ class LocalPoller:
         self._poller: Final = poller
         self.edge_triggered = True
         self.timers: Timers = poller.timers
+        self.after_event: Callable[[Context], None] | None = None
         self.sleeps_in_clock: bool = poller.sleeps_in_clock
         self.delayed_sends: DelayedSends | None = poller.delayed_sends
 
