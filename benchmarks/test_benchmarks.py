@@ -106,6 +106,22 @@ def test_two_sidecars_are_measured(name: str) -> None:
 
 
 @pytest.mark.long
+def test_two_sidecars_in_one_process_are_measured() -> None:
+    command = [
+        sys.executable,
+        "-m",
+        "benchmarks",
+        "--only=moderate-tcp",
+        "--rounds=1",
+        "--peers=meshd,shared",
+        "--json",
+    ]
+    done = subprocess.run(command, cwd=ROOT, check=False, capture_output=True, text=True, timeout=PATIENCE)
+    assert done.returncode == 0, done.stderr
+    assert [figure["unit"] for figure in json.loads(done.stdout)["moderate-tcp"]] == ["times that of meshd"] * 4
+
+
+@pytest.mark.long
 def test_a_gateway_is_measured_beside_a_baseline() -> None:
     arguments = ["--only=moderate-gateway", "--rounds=1", "--peers=meshd,baseline", f"--baseline={ROOT}", "--json"]
     command = [sys.executable, "-m", "benchmarks", *arguments]
