@@ -1,4 +1,4 @@
-"""``python -m benchmarks.launch PYTHON...``: the CPU time of ``meshd up``, ``meshd test`` and a test with ``mesh`` (Linux).
+"""``python -m benchmarks.launch PYTHON...``: the CPU time of ``meshd test`` and a test with ``mesh`` (Linux).
 
 Each argument is the Python of an installation with meshd and pytest. They take turns.
 """
@@ -6,25 +6,14 @@ Each argument is the Python of an installation with meshd and pytest. They take 
 from __future__ import annotations
 
 import argparse
-import http.client
 import os
-import re
 import subprocess
 import sys
 import tempfile
-import time
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 
-SERVER = """\
-import os, socket
-server = socket.create_server(("127.0.0.1", int(os.environ["PORT"])))
-while True:
-    with server.accept()[0] as client:
-        if client.recv(65536):
-            client.sendall(b"HTTP/1.1 200 OK\\r\\ncontent-length: 0\\r\\nconnection: close\\r\\n\\r\\n")
-"""
 SERVICE = """\
 apiVersion: networking.istio.io/v1
 kind: ServiceEntry
@@ -47,9 +36,6 @@ async def test_one(mesh):
     mesh.service("b")
     (await mesh.call("a", "GET http://b/")).expect(status=200)
 """
-START_TIMEOUT = 300.0
-SETTLE_TIME = 20.0
-"""Seconds between the start and the idle time."""
 
 
 def environment(folder: Path) -> dict[str, str]:
@@ -89,62 +75,10 @@ def measure_test(count: int, python: str, folder: Path) -> str:
     return measure_program([python, "-P", "-m", "meshd", "test", "test.yaml"], folder)
 
 
-def cpu_time(pid: int) -> float:
-    """The seconds of a process and of its ended children."""
-    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    # This is the clock of clock_getcpuclockid(3), which is more exact than the fields.
-    return time.clock_gettime(~pid << 3 | 2) + (int(fields[13]) + int(fields[14])) / os.sysconf("SC_CLK_TCK")
-
-
-def memory(pid: int) -> int:
-    """The proportional set size in KiB."""
-    return int(Path(f"/proc/{pid}/smaps_rollup").read_text().partition("\nPss:")[2].split()[0])
-
-
-def wait_responses(up: subprocess.Popen[bytes], log: Path, count: int) -> None:
-    """Call each process through the gateway."""
-    deadline = time.monotonic() + START_TIMEOUT
-    while not (found := re.search(r"\.localhost:(\d+)/", log.read_text())):
-        if up.poll() is not None or time.monotonic() > deadline:
-            sys.exit(f"meshd up has not started:\n{log.read_text()}")
-        time.sleep(0.05)
-    for number in range(count):
-        connection = http.client.HTTPConnection("127.0.0.1", int(found[1]))
-        connection.request("GET", "/", headers={"host": f"p{number}.localhost"})
-        if (status := connection.getresponse().status) != 200:
-            sys.exit(f"p{number} responds with {status}")
-        connection.close()
-
-
-def measure_up(count: int, idle_time: float, python: str, folder: Path) -> str:
-    """meshd's own processes, until all of the Procfile respond, and then without requests."""
-    (folder / "server.py").write_text(SERVER)
-    (folder / "Procfile").write_text("".join(f"p{number}: {python} -S server.py\n" for number in range(count)))
-    command = [python, "-P", "-m", "meshd", "up", "--port", "127.0.0.1:0"]
-    with (
-        (folder / "log").open("wb") as log,
-        subprocess.Popen(command, cwd=folder, env=environment(folder), stdout=log, stderr=log) as up,
-    ):
-        try:
-            wait_responses(up, folder / "log", count)
-            pids = [up.pid, *map(int, Path(f"/proc/{up.pid}/task/{up.pid}/children").read_text().split())]
-            result = f"{sum(map(cpu_time, pids)):.2f} s, {sum(map(memory, pids)) // 1024} MB"
-            if not idle_time:
-                return result
-            time.sleep(SETTLE_TIME)
-            before = sum(map(cpu_time, pids))
-            time.sleep(idle_time)
-            return f"{result}; idle {(sum(map(cpu_time, pids)) - before) / idle_time:.1%} of a CPU"
-        finally:
-            up.terminate()
-
-
 ROWS: dict[str, Callable[[str, Path], str]] = {
     "pytest": measure_pytest,
     "test-20": partial(measure_test, 20),
     "test-200": partial(measure_test, 200),
-    "up-3": partial(measure_up, 3, 0),
-    "up-30": partial(measure_up, 30, 30),
 }
 
 

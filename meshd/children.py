@@ -5,8 +5,9 @@ from __future__ import annotations
 import fcntl
 import os
 import signal
+import subprocess
 from collections.abc import Callable
-from typing import IO, Final, Protocol
+from typing import Final
 
 import attrs
 import trio
@@ -26,25 +27,6 @@ PR_SET_PDEATHSIG = 1
 """prctl(2)."""
 POLL_INTERVAL = 0.05
 """Seconds between checks of a process where the kernel does not report its end."""
-
-
-class Child(Protocol):
-    """A child process: the part of ``subprocess.Popen`` that a plain fork also has."""
-
-    pid: int
-    stderr: IO[bytes] | None
-
-    def poll(self) -> int | None:
-        """The exit code, negative for a signal; None while it runs."""
-        ...
-
-    def wait(self) -> int:
-        """Block until it has ended, and return the exit code."""
-        ...
-
-    def send_signal(self, sig: int) -> None:
-        """Send a signal, unless it has ended."""
-        ...
 
 
 def restart_delay(failures: int, first: float = MIN_RESTART_DELAY) -> float:
@@ -105,7 +87,7 @@ def kill_group_on_close(reader: int, group: int, number: signal.Signals = signal
         fcntl.fcntl(reader, fcntl.F_SETFL, os.O_ASYNC)
 
 
-async def wait_exit(process: Child) -> int:
+async def wait_exit(process: subprocess.Popen[bytes]) -> int:
     """The exit code, once there is one; negative for a signal."""
     if await wait_reported_exit(process.pid):
         return process.wait()

@@ -191,6 +191,8 @@ class SidecarSettings(ProxySettings):
     """The address for DNS queries; None: no DNS proxy."""
     exec_probes: bool = False
     """Whether the mesh's configuration may run commands on this machine, to probe the application."""
+    saves_state: bool = True
+    """False: its key and its configuration stay in memory, because no later sidecar would read them."""
 
 
 @attrs.frozen

@@ -14,7 +14,6 @@ UNLIMITED = {
     "app/control/kubernetes/store.py": 1,
     "app/control/preflight.py": 2,
     "features/docker/programs/agent.py": 1,
-    "features/up/runner/spares.py": 1,
     "app/process/resources.py": 2,
     "app/process/sockets.py": 1,
     "app/process/tree.py": 1,

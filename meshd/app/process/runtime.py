@@ -188,20 +188,6 @@ def freeze_loaded_objects() -> None:
     gc.enable()
 
 
-@attrs.define
-class _Sharing:
-    key_maker: KeyMaker | None = None
-    """None if this process has loaded its own modules."""
-
-
-_SHARING = _Sharing()
-
-
-def share_modules(key_maker: KeyMaker) -> None:
-    """This process is about to fork, and has the library for keys. The forks then need no child process for it."""
-    _SHARING.key_maker = key_maker
-
-
 def _begin_serving() -> None:
     BYTECODE.keep()
     limit_writes()
@@ -210,10 +196,8 @@ def _begin_serving() -> None:
 def _collect_loaded() -> None:
     """Free the garbage of loading modules, also among the excluded objects.
 
-    In a proxy with a control plane this takes some 50 ms and saves 2 MB. A fork would copy the memory that it shares.
+    In a proxy with a control plane this takes some 50 ms and saves 2 MB.
     """
-    if _SHARING.key_maker is not None:
-        return
     gc.unfreeze()
     gc.collect()
     gc.freeze()
@@ -289,7 +273,6 @@ async def open_own_dependencies(shared: SharedResources) -> AsyncIterator[Proces
                 timers,
                 random.Random(os.urandom(16)),
                 shared.wall_clock,
-                key_maker=_SHARING.key_maker,
                 resources=resources,
                 on_ready=_begin_serving,
                 listens=linux.is_listening,

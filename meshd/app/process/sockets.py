@@ -12,7 +12,7 @@ from typing import Final
 
 import trio
 
-from meshd.app.process.tree import ProcessTree
+from meshd.app.process.tree import ProcessTree, SharedRead
 from meshd.errors import StartError
 from meshd.net import linux
 from meshd.net.address import Address
@@ -20,6 +20,7 @@ from meshd.net.address import Address
 LSOF: Final = "lsof"
 MAX_WATCHED_FILES: Final = 64
 """The open files of a tree that are always worth reading. Beyond them, the machine's listeners may be the shorter list."""
+_LISTENERS: Final = SharedRead(lambda: linux.list_listeners())  # noqa: PLW0108 - tests replace it
 
 
 class ProcSockets:
@@ -29,7 +30,7 @@ class ProcSockets:
         self._tree = tree
         self._listeners: Mapping[int, Address] = {}
         self._addresses: frozenset[Address] = frozenset()
-        self._sockets: set[str] | None = None
+        self._sockets: set[int] | None = None
         """Those of the tree at the last idle search."""
         self._unchanged_searches = 0
 
@@ -37,26 +38,26 @@ class ProcSockets:
         """The present addresses. While no request needs them, only a change in the tree leads to a look at the machine."""
         # The process may have no descriptor left for the moment.
         with contextlib.suppress(OSError):
-            if is_idle and self._is_unchanged():
+            if is_idle and await self._is_unchanged():
                 return self._addresses
-            listeners = linux.list_listeners()
-            if listeners != self._listeners:
-                files = _open_sockets(_descriptors(self._tree.pids()))
-                self._addresses = frozenset(each for inode, each in listeners.items() if f"socket:[{inode}]" in files)
+            listeners = await _LISTENERS.get()
+            if listeners.keys() != self._listeners.keys():
+                inodes = _open_sockets(_descriptors(await self._tree.search()))
+                self._addresses = frozenset(listeners[inode] for inode in inodes if inode in listeners)
                 self._listeners = listeners
         return self._addresses
 
     async def find_program(self, address: Address) -> str:
         """The name of the program that had this port at the last search; "" if it is unknown."""
-        wanted = {f"socket:[{inode}]" for inode, each in self._listeners.items() if each.port == address.port}
+        wanted = {inode for inode, each in self._listeners.items() if each.port == address.port}
         with contextlib.suppress(OSError):
-            for pid in sorted(self._tree.pids()):
+            for pid in sorted(await self._tree.search()):
                 if wanted & _open_sockets(_descriptors([pid])):
                     return os.fsdecode(Path(f"/proc/{pid}/comm").read_bytes()).strip()  # noqa: ASYNC240 - no disk
         return ""
 
-    def _is_unchanged(self) -> bool:
-        descriptors = _descriptors(self._tree.current_pids())
+    async def _is_unchanged(self) -> bool:
+        descriptors = _descriptors(await self._tree.current_pids())
         if len(descriptors) > MAX_WATCHED_FILES + len(self._listeners):
             return False
         sockets = _open_sockets(descriptors)
@@ -75,12 +76,13 @@ def _descriptors(pids: Collection[int]) -> list[str]:
     return paths
 
 
-def _open_sockets(descriptors: Collection[str]) -> set[str]:
+def _open_sockets(descriptors: Collection[str]) -> set[int]:
+    """Their inodes."""
     files: set[str] = set()
     for path in descriptors:
         with contextlib.suppress(FileNotFoundError, ProcessLookupError, PermissionError):
             files.add(os.readlink(path))  # noqa: PTH115 - it is faster
-    return {name for name in files if name.startswith("socket:")}
+    return {int(name.removeprefix("socket:[")[:-1]) for name in files if name.startswith("socket:[")}
 
 
 class LsofSockets:
@@ -99,7 +101,7 @@ class LsofSockets:
         return next((line[1:] for line in lines if line.startswith("c")), "")
 
     async def _run(self, sockets: str, fields: str) -> str:
-        pids = ",".join(map(str, self._tree.pids()))
+        pids = ",".join(map(str, await self._tree.search()))
         if not pids:
             return ""
         command = (LSOF, "-nP", "-a", "-p", pids, sockets, "-sTCP:LISTEN", fields)

@@ -10,15 +10,16 @@ import contextlib
 import os
 import signal
 import subprocess
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from pathlib import Path
-from typing import Final, NamedTuple, NoReturn
+from typing import Final, Generic, NamedTuple, NoReturn, TypeVar
 
 import trio
 
 from meshd.children import POLL_INTERVAL
 from meshd.grouping import grouped
 from meshd.net.linux import IS_LINUX
+from meshd.net.timers import next_tick
 from meshd.units import SECONDS
 
 SEARCH_INTERVAL: Final = 0.5 * SECONDS
@@ -26,6 +27,26 @@ MAX_SEARCH_SHARE: Final = 0.05
 """The share of the time for regular searches. With ``ps`` and ``lsof``, one takes about 0.1 s."""
 ZOMBIE: Final = "Z"
 """The state of a process that has ended, until its parent reads the exit code."""
+
+T = TypeVar("T")
+
+
+class SharedRead(Generic[T]):
+    """Reads a list of the whole machine once for all tasks that ask together, such as the sidecars of one process."""
+
+    def __init__(self, read: Callable[[], T]) -> None:
+        self._read = read
+        self._next: list[T] = []
+        """The place for the result of the tasks that wait."""
+
+    async def get(self) -> T:
+        """A result that is newer than this call. The caller must not change it."""
+        result = self._next
+        await trio.lowlevel.checkpoint()
+        if not result:
+            self._next = []
+            result.append(self._read())
+        return result[0]
 
 
 class Process(NamedTuple):
@@ -43,15 +64,23 @@ def search_pause(duration: float) -> float:
     return max(SEARCH_INTERVAL, duration / MAX_SEARCH_SHARE)
 
 
-def list_processes(known: Iterable[int]) -> list[Process]:
-    """The running processes of this machine. If the system does not list them, these are the known ones that run."""
+def list_processes() -> list[Process] | None:
+    """The running processes of this machine; None if the system does not list them."""
     with contextlib.suppress(OSError):
         if not IS_LINUX:
             return list(run_ps())
         # A /proc of another PID namespace has other IDs.
         if Path("/proc/self").readlink().name == str(os.getpid()):
             return list(read_proc())
-    return [Process(pid, 0, 0, "") for pid in known if _send_signal(pid, 0)]
+    return None
+
+
+_PROCESSES: Final = SharedRead(list_processes)
+
+
+def _check_known(pids: Iterable[int]) -> list[Process]:
+    """Takes the place of ``list_processes``."""
+    return [Process(pid, 0, 0, "") for pid in pids if _send_signal(pid, 0)]
 
 
 def _send_signal(pid: int, number: int) -> bool:
@@ -125,7 +154,7 @@ class ProcessTree:
 
     def __init__(self, pids: Collection[int]) -> None:
         """Create it before the exit codes of the children are read, because their IDs may be reused after that."""
-        processes = list_processes(pids)
+        processes = list_processes() or _check_known(pids)
         self._groups = set(pids)
         """The groups that outlive their leader. The kernel does not reuse the ID of a group that has members."""
         self._members = find_members(processes, (process for process in processes if process.pid in pids))
@@ -134,7 +163,14 @@ class ProcessTree:
 
     def pids(self) -> set[int]:
         """Search for the members that run now."""
-        processes = list_processes(member.pid for member in self._members)
+        return self._update(list_processes()) if self._members or self._groups else set()
+
+    async def search(self) -> set[int]:
+        """As ``pids``, but together with other trees."""
+        return self._update(await _PROCESSES.get())
+
+    def _update(self, listed: list[Process] | None) -> set[int]:
+        processes = listed or _check_known(member.pid for member in self._members)
         known = {(member.pid, member.started) for member in self._members}
         roots = [each for each in processes if (each.pid, each.started) in known or each.group in self._groups]
         self._members = find_members(processes, roots)
@@ -142,8 +178,8 @@ class ProcessTree:
         self._groups &= pids | {member.group for member in self._members}
         return pids
 
-    def current_pids(self) -> set[int]:
-        """As ``pids``, but it reads the other processes of the machine only if a member may have come or gone."""
+    async def current_pids(self) -> set[int]:
+        """As ``search``, but it reads the other processes of the machine only if a member may have come or gone."""
         offspring = None
         with contextlib.suppress(OSError):
             # Without the list of processes, a member has no start time, and /proc may have other IDs.
@@ -151,14 +187,15 @@ class ProcessTree:
                 offspring = {member.pid: read_offspring(member.pid) for member in self._members}
         if offspring is not None and offspring == self._offspring:
             return set(offspring)
+        pids = await self.search()
         self._offspring = offspring
-        return self.pids()
+        return pids
 
     async def follow(self) -> NoReturn:
         """Search regularly. Without a group of its own, a member is lost if its parent ends before the next search."""
         while True:
             started = trio.current_time()
-            self.current_pids()
+            await self.current_pids()
             await trio.sleep(search_pause(trio.current_time() - started))
 
     def send_signal(self, number: int) -> None:
@@ -168,10 +205,11 @@ class ProcessTree:
 
     async def terminate(self, grace_period: float) -> bool:
         """Send SIGTERM, and SIGKILL after this number of seconds. Returns whether SIGTERM was enough."""
-        self.send_signal(signal.SIGTERM)
+        for pid in await self.search():
+            _send_signal(pid, signal.SIGTERM)
         with trio.move_on_after(grace_period):
-            while self.pids():  # noqa: ASYNC110 - only a parent is notified
-                await trio.sleep(POLL_INTERVAL)
+            while await self.search():  # noqa: ASYNC110 - only a parent is notified
+                await trio.sleep_until(next_tick(POLL_INTERVAL))
             return True
         self.send_signal(signal.SIGKILL)
         return False

@@ -193,8 +193,9 @@ class AutoUpstream:
             # On a tick, the process wakes up for its other checks, too.
             deadline = factor * (seconds - SEARCH_INTERVAL) + next_tick(factor * SEARCH_INTERVAL)
         else:
-            await trio.sleep(WAITING_INTERVAL)
-            deadline = trio.current_time() + seconds
+            # On a tick, the sidecars of a process share one look at the machine.
+            await trio.sleep_until(next_tick(WAITING_INTERVAL))
+            deadline = next_tick(SEARCH_INTERVAL * math.ceil(seconds / SEARCH_INTERVAL))
         with trio.move_on_at(deadline):
             await self._search_now.wait()
 

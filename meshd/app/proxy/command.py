@@ -81,7 +81,9 @@ def check_program(program: str) -> None:
 
 
 @contextlib.contextmanager
-def start_command(command: Sequence[str], environ: Mapping[str, str], stdout: int | None) -> Iterator[RunningCommand]:
+def start_command(
+    command: Sequence[str], environ: Mapping[str, str], stdin: int | None, stdout: int | None
+) -> Iterator[RunningCommand]:
     """Start a command. After the block, its remaining processes are killed.
 
     Raises:
@@ -103,6 +105,7 @@ def start_command(command: Sequence[str], environ: Mapping[str, str], stdout: in
             child = subprocess.Popen(  # noqa: S603 - the user's own command line
                 command,
                 env=environ,
+                stdin=stdin,
                 stdout=stdout,
                 start_new_session=has_own_session,
                 pass_fds=(reader,) if has_own_session else (),

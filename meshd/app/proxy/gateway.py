@@ -52,16 +52,20 @@ NO_SOURCE_MESSAGE = (
 
 def run(settings: GatewaySettings) -> None:
     """Run a gateway until a signal stops it."""
+    runtime.run(create_gateway(settings), settings.logging)
+
+
+def create_gateway(settings: GatewaySettings) -> RestartableProgram:
+    """A gateway that is not running yet."""
     empty = empty_directories(settings)
     if empty:
         settings = attrs.evolve(settings, config=())
     settings = discovery.with_joined_settings(settings, os.environ)
     gateway = ProxyProgram(settings, lambda deps, _status: GatewayRole(settings, deps, empty_directories=empty))
     identity = ProcessIdentity("gateway", settings.workload.namespace, settings.workload.service)
-    program = RestartableProgram(
+    return RestartableProgram(
         gateway, identity, takeover=settings.takeover, node=gateway.node, report_ready=detach_if_asked(settings)
     )
-    runtime.run(program, settings.logging)
 
 
 class GatewayRole:

@@ -2,7 +2,7 @@
 
 The application starts when the mesh is ready. To stop, the sidecar first unregisters, so that callers avoid it. Then
 the application finishes its requests, while it can still use the mesh. The sidecar ends last. When the application
-ends by itself, the sidecar ends, too. ``meshd restart`` replaces only the application (``restarts.py``).
+ends by itself, the sidecar ends, too. ``meshd restart`` replaces only the application.
 
 Standard output belongs to the application. All output of meshd, with its access log, goes to standard error.
 """
@@ -13,7 +13,7 @@ import logging
 import os
 import signal
 import sys
-from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, asynccontextmanager, contextmanager
 from pathlib import Path
 from typing import NamedTuple
@@ -27,7 +27,6 @@ from meshd.app.process.sockets import select_search
 from meshd.app.proxy.auto_upstream import CLUSTER, Inspection
 from meshd.app.proxy.binds import listener_name
 from meshd.app.proxy.command import RunningCommand, check_program, environment, start_command
-from meshd.app.proxy.restarts import serve_restarts
 from meshd.app.proxy.sidecar import SidecarRole, create_sidecar, with_hot_restart
 from meshd.app.proxy.start import ProxyProgram
 from meshd.app.settings import Application, SidecarSettings
@@ -74,8 +73,11 @@ class ApplicationRunner:
     environ: Mapping[str, str]
     propagation_time: float = PROPAGATION_TIME
     """Seconds between signing off and the SIGTERM for the application."""
+    stdin: int | None = None
     stdout: int | None = None
-    """The descriptor for the application's standard output; None: that of this process."""
+    """The descriptors for the application's standard streams; None: those of this process."""
+    note_start: Callable[[int], Awaitable[None]] | None = None
+    """Gets the process ID after each start of the application."""
     code: int = shell_exit_code(-signal.SIGTERM)
     """The exit code of the application, as a shell reports it. The default is for an application that never started."""
     _running: RunningCommand | None = attrs.field(default=None, init=False)
@@ -105,8 +107,6 @@ class ApplicationRunner:
                 await ready.wait()
                 if self._stopping:
                     return
-                if self.application.mesh is not None:
-                    runner_nursery.start_soon(run_job, serve_restarts, self.application.mesh, self._replace)
                 running = await self._run_commands(processes)
                 if not self._stopping:
                     logger.info("the application has exited", extra={"code": self.code})
@@ -122,8 +122,10 @@ class ApplicationRunner:
         while True:
             logger.info("starting the application", extra={"command": command[0]})
             self._exited, self._port_scope = trio.Event(), trio.CancelScope()
-            running = self._running = processes.enter_context(start_command(command, environ, self.stdout))
+            running = self._running = processes.enter_context(start_command(command, environ, self.stdin, self.stdout))
             self.sidecar.proxy.parts.status.instance.note_child()
+            if self.note_start is not None:
+                await self.note_start(running.child.pid)
             await self._wait_exit(running)
             if self._successor is not None:
                 await self._successor.may_start.wait()
@@ -133,16 +135,23 @@ class ApplicationRunner:
             (command, environ, _), self._successor = self._successor, None
 
     @asynccontextmanager
-    async def _replace(self, command: Sequence[str]) -> AsyncIterator[None]:
-        """Stop the application before the block, and start the command after it. Requests wait meanwhile."""
-        running, auto_upstream = self._running, self.sidecar.proxy.role.auto_upstream
-        if running is None or auto_upstream is None or self._exited.is_set() or self._stopping:
+    async def replace(self, command: Sequence[str]) -> AsyncIterator[None]:
+        """Stop the application before the block, and start the command after it. Requests wait meanwhile.
+
+        Raises:
+            ConnectionLost: the sidecar is starting, or ends.
+            ConfigError: a file with variables is invalid, so the application continues.
+        """
+        running = self._running
+        if running is None or self._exited.is_set() or self._stopping:
             raise ConnectionLost("the application does not run")
+        auto_upstream = self.sidecar.proxy.role.auto_upstream
+        assert auto_upstream is not None, "only it can hold requests"
         successor = self._successor = Successor(command, self._environment(), trio.Event())
         try:
             auto_upstream.hold_requests()
             self._port_scope.cancel()
-            running.tree.pids()
+            await running.tree.search()
             await self._wait_requests_done()
             await self._interrupt(running)
             await self._terminate(running)
@@ -168,7 +177,7 @@ class ApplicationRunner:
         running = self._running
         if running is not None and not self._exited.is_set():
             # The parents of some processes may end at any moment.
-            running.tree.pids()
+            await running.tree.search()
             await self.sidecar.proxy.leave()
             if self.application.stops_with_interrupt and running.has_own_session:
                 await self._interrupt(running)

@@ -126,6 +126,8 @@ def _proxy_at_address(text: str) -> AdminEndpoint | None:
 
 async def _running_proxies(directory: Path, on_hanging: Callable[[int], None], seconds: float) -> list[AdminEndpoint]:
     proxies = []
+    # Several proxies may share a process.
+    hanging: set[int] = set()
 
     async def greet(channel: Channel) -> None:
         with closing(channel), trio.move_on_after(seconds) as scope:
@@ -133,7 +135,7 @@ async def _running_proxies(directory: Path, on_hanging: Callable[[int], None], s
             if greeting is not None and greeting.admin:
                 proxies.append(_proxy_from_greeting(greeting))
         if scope.cancelled_caught:
-            on_hanging(pid_by_channel[channel])
+            hanging.add(pid_by_channel[channel])
 
     # A process that hangs must not delay the others.
     pid_by_channel = {
@@ -142,6 +144,8 @@ async def _running_proxies(directory: Path, on_hanging: Callable[[int], None], s
     async with trio.open_nursery() as nursery:
         for channel in pid_by_channel:
             nursery.start_soon(greet, channel)
+    for pid in sorted(hanging):
+        on_hanging(pid)
     return sorted(proxies, key=lambda proxy: (proxy.namespace, proxy.name, proxy.pid))
 
 

@@ -1,7 +1,8 @@
 """``meshd up`` and ``meshd demo``: the processes of a Procfile, or of Bookinfo, in a mesh of their own.
 
-Begin with ``launcher.py``, which prepares a run. ``supervisor.py`` then starts ``control.py``, ``gateway.py`` and a
-``meshd run`` for each line. ``cli/`` has the commands, ``demo/`` the demo, and ``runner/`` what both use to run processes.
+Begin with ``launcher.py``, which prepares a run. ``supervisor.py`` then starts two processes: ``control.py``, and
+``proxies.py`` with the gateway and a sidecar for each line. ``processes.py`` sends it the messages of ``orders.py``.
+``cli/`` has the commands, ``demo/`` the demo, and ``runner/`` what both use to run processes.
 
 ``procfile.py`` and ``dotenv.py`` parse the project's files. ``resources.py`` has the configuration that applies beside
 the user's. ``output.py`` merges the output of all processes, and ``lines.py`` formats it.

@@ -16,7 +16,8 @@ import attrs
 import trio
 
 from meshd.app.process import journal
-from meshd.app.process.runtime import open_dependencies, share_modules
+from meshd.app.process.runtime import open_dependencies
+from meshd.app.process.sockets import select_search
 from meshd.app.project import PROCFILES, RUNTIME_PREFIX, RUNTIME_VARIABLE, find_project, link_of
 from meshd.app.proxy.command import check_program, mesh_variable
 from meshd.children import shell_exit_code
@@ -35,7 +36,6 @@ from meshd.features.up.project import Project, mark_project, read_project, write
 from meshd.features.up.runner.children import Children
 from meshd.features.up.runner.ports import PortReservations
 from meshd.features.up.runner.session import Session, advertise, run_launcher
-from meshd.features.up.runner.spares import Spare, can_fork, fork_spares
 from meshd.features.up.server import Server
 from meshd.features.up.supervisor import Supervisor
 from meshd.internals.switch import without_settings
@@ -65,10 +65,10 @@ def run(settings: UpSettings) -> int:
     project = Project({}, 0, os.getpid(), str(Path.cwd()), env_files, files.read_pipes(env_files, _report))
     environ = {**os.environ, **files.read_variables(project, os.environ).values}
     wanted = plan.wanted_ports(entries, environ)
-    spares = _fork_spares(len(started) + bool(settings.command))
+    # A system without a search for ports must fail before anything starts.
+    select_search()
     with contextlib.ExitStack() as stack:
         stack.callback(os.close, lock)
-        stack.callback(_discard, spares)
         mark_project(Path(), os.environ)
         reservations = stack.enter_context(contextlib.closing(PortReservations()))
         gateway = reservations.take_address(settings.port)
@@ -82,7 +82,7 @@ def run(settings: UpSettings) -> int:
         write_project(runtime, project)
         excluded = tuple(entry for entry in entries if entry not in started)
         layout = Layout(started, excluded, runtime, gateway, console, notes, contested)
-        return run_launcher(partial(_main, layout, settings, spares))
+        return run_launcher(partial(_main, layout, settings))
 
 
 def _report(text: str) -> None:
@@ -117,22 +117,6 @@ def _find_contested(entries: Sequence[Entry], project: Project) -> dict[str, str
             if used.may_be_needed_by(entry.command, environ):
                 contested[entry.service] = used.problem(entry)
     return contested
-
-
-def _fork_spares(sidecars: int) -> list[Spare]:
-    """One process for the control plane, one for the gateway, and one for each sidecar."""
-    if not can_fork():
-        return []
-    # Without a fork, only the control plane needs the library for keys.
-    from meshd.certs.x509.crypto import LocalKeyMaker
-
-    share_modules(LocalKeyMaker())
-    return fork_spares(2 + sidecars, plan.SHARED_MODULES)
-
-
-def _discard(spares: Sequence[Spare]) -> None:
-    for spare in spares:
-        spare.discard()
 
 
 def _check_command(command: Command, names: Collection[str]) -> None:
@@ -200,11 +184,11 @@ def _environment(runtime: Path) -> Mapping[str, str]:
     return without_settings(os.environ) | {RUNTIME_VARIABLE: str(runtime)}
 
 
-async def _main(layout: Layout, settings: UpSettings, spares: list[Spare]) -> int:
+async def _main(layout: Layout, settings: UpSettings) -> int:
     # With a command, standard output belongs to it.
     stream = sys.stderr if settings.command else sys.stdout
     output = Output(stream, [entry.name for entry in layout.entries], colour=settings.colour)
-    session = Session(Children(_environment(layout.runtime), spares), output.report)
+    session = Session(Children(_environment(layout.runtime)), output.report)
     with contextlib.ExitStack() as resources:
         # The readers of the output outlive the work, because processes also write while they stop.
         async with open_dependencies() as deps, trio.open_nursery() as output_nursery:

@@ -49,7 +49,11 @@ def with_project_defaults(settings: S, runtime: Path) -> S:
     Raises:
         StartError: the control plane does not start.
     """
-    control = project_access(runtime)
+    return with_mesh_defaults(settings, runtime, project_access(runtime))
+
+
+def with_mesh_defaults(settings: S, runtime: Path, control: ControlAccess) -> S:
+    """As ``with_project_defaults``, for a control plane that runs."""
     limits = (Setting(name, value) for name, value in read_project(runtime).limits.items())
     return attrs.evolve(
         settings,
@@ -72,6 +76,14 @@ def join_project(
     settings: SidecarSettings, command: Sequence[str], runtime: Path
 ) -> tuple[SidecarSettings, Application]:
     """The sidecar and the application of a ``meshd run``. Otherwise it is the same as ``with_project_defaults``."""
+    settings, application = join_mesh(settings, command, runtime, project_access(runtime))
+    return settings, attrs.evolve(application, mesh=runtime)
+
+
+def join_mesh(
+    settings: SidecarSettings, command: Sequence[str], runtime: Path, control: ControlAccess
+) -> tuple[SidecarSettings, Application]:
+    """As ``join_project``, for a control plane that runs. The caller stops the sidecar when the mesh ends."""
     project = read_project(runtime)
     service = settings.workload.service
     own = {RUNTIME_VARIABLE: str(runtime)}
@@ -86,7 +98,7 @@ def join_project(
     if settings.upstream is not None:
         inbound = _replace_default(inbound, _FREE_PORT)
     settings = attrs.evolve(
-        with_project_defaults(settings, runtime),
+        with_mesh_defaults(settings, runtime, control),
         binds=tuple(binds.values()),
         inbound=inbound,
         outbound=_replace_default(settings.outbound, _FREE_PORT),
@@ -96,7 +108,6 @@ def join_project(
         lambda bound: application_variables(project, service, {**own, **bound}).values,
         urls,
         stops_with_interrupt=True,
-        mesh=runtime,
         note_address=partial(checkouts.record_port, runtime=runtime, directory=project.directory, service=service),
     )
     return settings, application

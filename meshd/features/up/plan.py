@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
@@ -12,7 +13,6 @@ from meshd.app.limits import Setting
 from meshd.app.settings import ListenAddress
 from meshd.errors import WRONG_USAGE, StartError
 from meshd.features.up.procfile import Entry
-from meshd.features.up.runner.spares import PYTHON
 from meshd.net.address import Address
 
 Command = tuple[str, ...]
@@ -32,29 +32,8 @@ RELEASE_SERVICE: Final = "release"
 COMMAND_SERVICE: Final = "tests"
 """The identity of the command after ``--``."""
 
-SHARED_MODULES: Final = (
-    "ctypes",
-    "encodings.idna",
-    "meshd.agent.call_sender",
-    "meshd.agent.parts",
-    "meshd.app.proxy.certs.files",
-    "meshd.app.proxy.port_protocol",
-    "meshd.app.proxy.run",
-    "meshd.app.proxy.sources.control",
-    "meshd.features.up.membership",
-    "meshd.certs.tls.pinning",
-    "meshd.certs.tls.servers",
-    "meshd.certs.tls.system",
-    "meshd.certs.tls.trust_source",
-    "meshd.cli.main",
-    "meshd.cli.run",
-    "meshd.protocol.snapshot.filters",
-    "meshd.proxy.admin.clusters",
-    "meshd.proxy.tls.handshakes",
-    "meshd.telemetry.calls.counter",
-)
-"""Several of these processes need them, so the launcher loads them before it forks."""
-
+PYTHON: Final = (sys.executable, "-P", "-m")
+"""Without ``-P``, a file of the project could replace a module of meshd or Python."""
 _LOADER: Final = "meshd.app.process.launcher"
 _SHELL: Final = ("/bin/sh", "-c", 'read -r _ && exec /bin/sh -c "$0" 2>&1')
 """It waits for an empty line, which the launcher sends when all services can be called. The application's errors go to
@@ -136,21 +115,14 @@ def control_command(layout: Layout) -> Command:
     return (*PYTHON, _LOADER, "--lazy", "meshd.features.up.control", str(layout.runtime), str(layout.console))
 
 
-def gateway_command(layout: Layout) -> Command:
-    """The command line of the gateway."""
-    return (*PYTHON, _LOADER, "meshd.features.up.gateway", str(layout.runtime), str(layout.gateway))
+def proxies_command(layout: Layout) -> Command:
+    """The command line of the process with the gateway and the sidecars."""
+    return (*PYTHON, _LOADER, "meshd.features.up.proxies", str(layout.runtime), str(layout.gateway))
 
 
 def application_command(entry: Entry) -> Command:
     """The command line of a Procfile's entry."""
     return (*_SHELL, entry.command)
-
-
-def entry_command(entry: Entry) -> Command:
-    """The command line of a Procfile's entry with its sidecar."""
-    flags = ("--service", entry.service, "--upstream", "auto")
-    logging = ("--log-format", "json", "--log-level", "info", "--access-log", "off")
-    return (*PYTHON, "meshd", "run", *flags, *logging, "--", *application_command(entry))
 
 
 def client_command(command: Command) -> Command:

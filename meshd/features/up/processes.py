@@ -1,6 +1,6 @@
 """Starts the processes of ``meshd up``, and follows their output.
 
-meshd's own processes log JSON to a pipe. The launcher learns their addresses from it, and shows only what the user must
+meshd's own programs log JSON to a pipe. The launcher learns their addresses from it, and shows only what the user must
 know. An application writes to its own pseudo-terminal.
 """
 
@@ -9,7 +9,8 @@ from __future__ import annotations
 import contextlib
 import math
 import os
-from collections.abc import Callable
+import socket
+from collections.abc import AsyncIterator, Callable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -17,16 +18,19 @@ from typing import Final
 import attrs
 import trio
 
-from meshd.children import Child, wait_exit
+from meshd.children import wait_exit
+from meshd.errors import ConnectionLost, StartError
+from meshd.features.up import plan
 from meshd.features.up.lines import OwnAddress, format_record, is_notable, own_address
+from meshd.features.up.orders import GATEWAY_NAME, NAME_END, Order, decode_notice, encode
 from meshd.features.up.output import LineReader, Output, open_terminal
-from meshd.features.up.plan import RELEASE_SERVICE, Command, entry_command
+from meshd.features.up.plan import RELEASE_SERVICE, Layout
 from meshd.features.up.procfile import Entry
-from meshd.features.up.runner.children import Children
+from meshd.features.up.runner.children import Child, Children, Streams
 from meshd.features.up.runner.session import Report
-from meshd.features.up.runner.spares import Streams
 from meshd.features.up.terminals import STDIN, InputPipe, LineTerminal, without_pagers
 from meshd.net.address import Address
+from meshd.net.handover import Channel
 from meshd.text import json_object
 
 ADMIN_FIELD: Final = "admin"
@@ -34,7 +38,7 @@ ADMIN_FIELD: Final = "admin"
 
 
 class ProcessLog:
-    """Handles the log of one of meshd's processes."""
+    """Handles the log of the control plane, of a proxy, or of the process with the proxies."""
 
     def __init__(self, label: str, report: Report, is_quiet: Callable[[], bool], *, verbose: bool) -> None:
         """``label`` comes before each line; "" for none. While ``is_quiet``, its warnings do not matter."""
@@ -68,23 +72,75 @@ class Process:
 
     name: str
     child: Child
-    log: ProcessLog
-    readers: tuple[LineReader, ...]
+    reader: LineReader
 
     async def wait_exit(self) -> int:
         """The exit code, after the last output; negative for a signal."""
         code = await wait_exit(self.child)
-        for reader in self.readers:
-            reader.flush()
+        self.reader.flush()
         return code
 
 
 @attrs.define(eq=False)
+class Sidecar:
+    """A sidecar in the process with the proxies. It ends with its application."""
+
+    name: str
+    log: ProcessLog
+    channel: Channel | None = None
+    """It takes the orders for restarts. None until the sidecar is ordered."""
+    code: int | None = None
+    """The exit code of the application, as a shell reports it; None while the sidecar runs."""
+    _has_ended: trio.Event = attrs.field(factory=trio.Event, init=False)
+
+    @contextlib.asynccontextmanager
+    async def stop_application(self, entry: Entry) -> AsyncIterator[None]:
+        """Stop the application before the block, and start the entry's command after it. One task at a time may call it.
+
+        Raises:
+            ConnectionLost: the sidecar is starting, or ends.
+            StartError: a file with variables is invalid, so the application continues.
+        """
+        if self.channel is None:
+            raise ConnectionLost("the sidecar is starting")
+        with contextlib.closing(await _send_order(self.channel, entry)) as notices:
+            message = await notices.receive()
+            if message is None:
+                raise ConnectionLost("the sidecar runs no application")
+            notice = decode_notice(message.data)
+            if notice.code is not None:
+                raise StartError(notice.problem, exit_code=notice.code)
+            yield
+
+    def note_exit(self, code: int) -> None:
+        """Call this after the last output."""
+        self.code = code
+        self._has_ended.set()
+
+    async def wait_exit(self) -> int:
+        """The exit code. If the process with the proxies ends first, there is none, and the whole run ends."""
+        await self._has_ended.wait()
+        assert self.code is not None
+        return self.code
+
+
+async def _send_order(orders: Channel, entry: Entry, streams: Sequence[int] = ()) -> Channel:
+    """Returns the channel with its notices, which the caller closes. Raises ConnectionLost."""
+    order = Order(entry.service, plan.application_command(entry))
+    ours, theirs = socket.socketpair()
+    with theirs, contextlib.ExitStack() as unless_sent:
+        unless_sent.enter_context(ours)
+        await orders.send(encode(order), (theirs.fileno(), *streams))
+        unless_sent.pop_all()
+    return Channel(ours)
+
+
+@attrs.define(eq=False)
 class Member:
-    """An entry of the Procfile, and the last ``meshd run`` for it."""
+    """An entry of the Procfile, and the last sidecar for it."""
 
     entry: Entry
-    process: Process
+    sidecar: Sidecar
     terminal: LineTerminal
     has_listened: bool = False
     listens: trio.Event = attrs.field(factory=trio.Event)
@@ -95,8 +151,8 @@ class Member:
 
     @property
     def is_running(self) -> bool:
-        """Whether the sidecar runs. It ends with its application."""
-        return self.process.child.poll() is None
+        """Whether the sidecar runs."""
+        return self.sidecar.code is None
 
     def note_restart(self, entry: Entry, first_line: int) -> None:
         """A new application will run this entry. An earlier restart that still waits for a port then waits for its port."""
@@ -110,21 +166,48 @@ class Member:
         self.terminal.release(ends_input=self.entry.service == RELEASE_SERVICE)
 
 
-@attrs.frozen
+@attrs.define(eq=False)
 class Starter:
-    """Starts processes. ``output_nursery`` and ``resources`` must outlive them."""
+    """Starts processes and sidecars. ``output_nursery`` and ``resources`` must outlive them."""
 
     children: Children
     output: Output
     output_nursery: trio.Nursery
     resources: contextlib.ExitStack
     verbose: bool
+    _logs: dict[str, ProcessLog] = attrs.field(factory=dict, init=False)
+    """Those of the proxies, by the names before their lines."""
+    _orders: Channel | None = attrs.field(default=None, init=False)
+    _orders_lock: trio.Lock = attrs.field(factory=trio.Lock, init=False)
 
-    def start_part(self, name: str, command: Command, *, label: str) -> Process:
-        """Start the control plane or the gateway. ``label`` is that of ``ProcessLog``."""
-        # Both stop at the same time, and would complain about each other.
-        log = ProcessLog(label, self.output.report, lambda: self.children.is_stopping, verbose=self.verbose)
-        return self._follow_log(name, self.children.start(name, command, Streams()), log)
+    def start_control(self, layout: Layout) -> Process:
+        """Start the control plane."""
+        name = "the control plane"
+        child = self.children.start(name, plan.control_command(layout), Streams())
+        return self._follow_log(name, child, self._create_mesh_log("").handle_line)
+
+    def start_proxies(self, layout: Layout) -> tuple[Process, ProcessLog]:
+        """Start the process with the proxies. Returns it with the log of its gateway."""
+        name = "the process with the proxies"
+        ours, theirs = socket.socketpair()
+        self._orders = self.resources.enter_context(contextlib.closing(Channel(ours)))
+        with theirs:
+            command, streams = plan.proxies_command(layout), Streams(stdin=theirs.fileno())
+            pagers = without_pagers(self.children.environment)
+            child = self.children.start(name, command, streams, has_application=True, variables=pagers)
+        gateway = self._logs[GATEWAY_NAME] = self._create_mesh_log("gateway")
+        return self._follow_log(name, child, partial(self._route_line, self._create_mesh_log("proxies"))), gateway
+
+    def _create_mesh_log(self, label: str) -> ProcessLog:
+        # At the end, the parts of the mesh would complain about each other.
+        return ProcessLog(label, self.output.report, lambda: self.children.is_stopping, verbose=self.verbose)
+
+    def _route_line(self, process_log: ProcessLog, line: str) -> None:
+        name, _, text = line.partition(NAME_END)
+        if text and name in self._logs:
+            self._logs[name].handle_line(text)
+        else:
+            process_log.handle_line(line)
 
     def start_entry(self, entry: Entry, runtime: Path) -> Member:
         """Create the streams of an entry, and start its sidecar."""
@@ -136,22 +219,37 @@ class Starter:
         self._run_reader(terminal.reader)
         return Member(entry, self.start_sidecar(entry, terminal), terminal)
 
-    def start_sidecar(self, entry: Entry, terminal: LineTerminal) -> Process:
-        """Start the ``meshd run`` of an entry. Its command waits for ``Member.release``."""
+    def start_sidecar(self, entry: Entry, terminal: LineTerminal) -> Sidecar:
+        """Start the sidecar of an entry. Its command waits for ``Member.release``."""
         terminal.reset()
-        name = f"the sidecar of {entry.name}"
-        streams = Streams(stdin=terminal.stdin, stdout=terminal.stdout)
-        pagers = without_pagers(self.children.environment)
-        child = self.children.start(name, entry_command(entry), streams, has_application=True, variables=pagers)
         report = partial(self.output.report, subject=entry.name)
-        log = ProcessLog(entry.name, report, lambda: False, verbose=self.verbose)
-        return self._follow_log(name, child, log, terminal.reader)
+        log = self._logs[entry.service] = ProcessLog(entry.name, report, lambda: False, verbose=self.verbose)
+        sidecar = Sidecar(f"the sidecar of {entry.name}", log)
+        self.output_nursery.start_soon(self._follow_sidecar, sidecar, entry, terminal)
+        return sidecar
 
-    def _follow_log(self, name: str, child: Child, log: ProcessLog, *others: LineReader) -> Process:
+    async def _follow_sidecar(self, sidecar: Sidecar, entry: Entry, terminal: LineTerminal) -> None:
+        assert self._orders is not None
+        # The supervisor reports the end of the process with the proxies.
+        with contextlib.suppress(ConnectionLost):
+            async with self._orders_lock:
+                sidecar.channel = await _send_order(self._orders, entry, (terminal.stdin, terminal.stdout))
+            with contextlib.closing(sidecar.channel) as notices:
+                while message := await notices.receive():
+                    notice = decode_notice(message.data)
+                    if notice.code is None:
+                        self.children.applications[entry.service] = notice.pid
+                        continue
+                    self.children.applications.pop(entry.service, None)
+                    terminal.reader.flush()
+                    if notice.problem:
+                        sidecar.log.handle_line(notice.problem)
+                    sidecar.note_exit(notice.code)
+
+    def _follow_log(self, name: str, child: Child, on_line: Callable[[str], None]) -> Process:
         assert child.stderr is not None
         self.resources.enter_context(child.stderr)
-        reader = self._run_reader(LineReader(child.stderr.fileno(), log.handle_line))
-        return Process(name, child, log, (*others, reader))
+        return Process(name, child, self._run_reader(LineReader(child.stderr.fileno(), on_line)))
 
     def _run_reader(self, reader: LineReader) -> LineReader:
         self.output_nursery.start_soon(reader.run)

@@ -15,7 +15,6 @@ from typing import Final
 import attrs
 import trio
 
-from meshd.app.process.tree import ProcessTree
 from meshd.children import describe_exit
 from meshd.disk.socket_paths import short_path
 from meshd.errors import ConfigError, StartError
@@ -24,6 +23,7 @@ from meshd.features.up.lines import clean_line
 from meshd.features.up.messages import BYTES_ENCODING, SOCKET, Input, Reply, Request, encode
 from meshd.features.up.output import Backlog, Style
 from meshd.features.up.processes import Member
+from meshd.features.up.runner.children import Children
 from meshd.features.up.supervisor import Supervisor
 from meshd.net.owners import Contained, Owner, run_owned
 from meshd.net.unix import listen_unix
@@ -147,8 +147,8 @@ class Server:
 
     async def _attach(self, client: Client, request: Request, lines: AsyncIterator[bytes]) -> None:
         member = await self.supervisor.wait_member(request.names[0])
-        name, process, terminal = member.entry.name, member.process, member.terminal
-        if (code := process.child.poll()) is not None:
+        name, sidecar, terminal = member.entry.name, member.sidecar, member.terminal
+        if (code := sidecar.code) is not None:
             raise StartError(f"{name} has exited ({describe_exit(code)}): run `meshd restart {name}`", exit_code=1)
         with terminal.attach() as backlog:
             context = _recent_screen(terminal.recent_output, colour=request.colour)
@@ -158,11 +158,12 @@ class Server:
             # The end of the connection must also be seen while keys wait for the process.
             sender, receiver = trio.open_memory_channel[Input](math.inf)
             async with trio.open_nursery() as attach_nursery:
-                attach_nursery.start_soon(_receive_input, lines, member, sender, attach_nursery.cancel_scope)
+                children = self.supervisor.session.children
+                attach_nursery.start_soon(_receive_input, lines, member, children, sender, attach_nursery.cancel_scope)
                 attach_nursery.start_soon(_deliver_keys, receiver, member, client)
                 attach_nursery.start_soon(_close_at_exit, member, backlog)
                 await client.send_backlog(backlog)
-                await client.send(Reply(note=f"{name} has exited ({describe_exit(process.child.poll())})", code=0))
+                await client.send(Reply(note=f"{name} has exited ({describe_exit(sidecar.code)})", code=0))
                 attach_nursery.cancel_scope.cancel()
 
 
@@ -174,7 +175,7 @@ def _recent_screen(output: str, *, colour: bool) -> str:
 
 
 async def _close_at_exit(member: Member, backlog: Backlog) -> None:
-    await member.process.wait_exit()
+    await member.sidecar.wait_exit()
     # The last keys that it has read are confirmed meanwhile.
     await trio.sleep(DELIVERY_TIME)
     backlog.close()
@@ -194,7 +195,11 @@ async def _deliver_keys(messages: trio.MemoryReceiveChannel[Input], member: Memb
 
 
 async def _receive_input(
-    lines: AsyncIterator[bytes], member: Member, keys: trio.MemorySendChannel[Input], attach_scope: trio.CancelScope
+    lines: AsyncIterator[bytes],
+    member: Member,
+    children: Children,
+    keys: trio.MemorySendChannel[Input],
+    attach_scope: trio.CancelScope,
 ) -> None:
     has_size = False
     async for line in lines:
@@ -202,8 +207,8 @@ async def _receive_input(
         if message.rows and message.columns:
             member.terminal.resize(message.rows, message.columns)
             # Only a controlling terminal sends this itself. Some servers stop for it, so attaching alone sends none.
-            if has_size and member.process.child.poll() is None:
-                ProcessTree([member.process.child.pid]).send_signal(signal.SIGWINCH)
+            if has_size:
+                children.signal_application(member.entry.service, signal.SIGWINCH)
             has_size = True
         if message.keys:
             keys.send_nowait(message)

@@ -19,7 +19,6 @@ import attrs
 import trio
 
 from meshd.app.proxy.command import mesh_variable
-from meshd.app.proxy.restarts import stopped_application
 from meshd.app.settings import AUTO_PORT
 from meshd.children import describe_exit, shell_exit_code, wait_exit
 from meshd.config.model.hosts import service_host
@@ -31,11 +30,11 @@ from meshd.features.up.lines import address_line, welcome_lines
 from meshd.features.up.membership import application_variables
 from meshd.features.up.output import Style
 from meshd.features.up.plan import Command, Layout
-from meshd.features.up.processes import Member, Process, Starter
+from meshd.features.up.processes import Member, Process, ProcessLog, Sidecar, Starter
 from meshd.features.up.procfile import Entry
 from meshd.features.up.project import read_project
-from meshd.features.up.runner.session import POLL_INTERVAL, READY_TIMEOUT, Session, wait_control_plane
-from meshd.features.up.runner.spares import Streams
+from meshd.features.up.runner.children import Streams
+from meshd.features.up.runner.session import POLL_INTERVAL, READY_TIMEOUT, Session
 from meshd.features.up.terminals import watch_typing
 from meshd.net.address import Address
 from meshd.protocol.snapshot.names import outbound_cluster
@@ -77,8 +76,8 @@ class Supervisor:
     procfile: Path
     _command_code: int | None = attrs.field(default=None, init=False)
     _members: Sequence[Member] = attrs.field(default=(), init=False)
-    _proxies: Sequence[Process] = attrs.field(default=(), init=False)
-    """Those that are no sidecars."""
+    _gateway: Address | None = attrs.field(default=None, init=False)
+    """Its admin interface."""
     _is_started: trio.Event = attrs.field(factory=trio.Event, init=False)
     _applications_nursery: trio.Nursery | None = attrs.field(default=None, init=False)
     """None before the start of the applications, and after their end."""
@@ -95,19 +94,14 @@ class Supervisor:
             ConfigError: there is a command, and the configuration has errors.
         """
         layout, starter = self.layout, self.starter
-        control = starter.start_part("the control plane", plan.control_command(layout), label="")
-        gateway = starter.start_part("the gateway", plan.gateway_command(layout), label="gateway")
-        # The end of the control plane or the gateway ends the run.
+        control = starter.start_control(layout)
+        proxies, gateway_log = starter.start_proxies(layout)
+        # The end of one of these two processes ends the run.
         async with trio.open_nursery() as mesh_nursery:
             mesh_nursery.start_soon(_fail_on_exit, control)
-            mesh_nursery.start_soon(_fail_on_exit, gateway)
-            if self.session.children.spares:
-                # These have nothing to load meanwhile, and each one would poll for the control plane.
-                with trio.move_on_after(READY_TIMEOUT):
-                    await wait_control_plane(layout.runtime)
+            mesh_nursery.start_soon(_fail_on_exit, proxies)
             members = self._members = [starter.start_entry(entry, layout.runtime) for entry in layout.entries]
-            self._proxies = [gateway]
-            await self._wait_ready([gateway, *(member.process for member in members)])
+            await self._wait_ready(gateway_log, [member.sidecar for member in members])
             if self.command:
                 await self.client.check_configuration(layout.console)
             self.session.report(welcome_lines(layout))
@@ -119,7 +113,7 @@ class Supervisor:
             mesh_nursery.cancel_scope.cancel()
         if self._command_code is not None:
             return self._command_code
-        return int(any(member.process.child.poll() for member in members))
+        return int(any(member.sidecar.code for member in members))
 
     def find_entry(self, name: str) -> Entry:
         """The entry that this run has started under a name. Raises StartError."""
@@ -218,10 +212,9 @@ class Supervisor:
 
     async def _replace_application(self, member: Member, entry: Entry) -> bool:
         """Returns False if the sidecar has ended."""
-        application = plan.application_command(entry)
         while member.is_running:
             with contextlib.suppress(ConnectionLost):
-                async with stopped_application(self.layout.runtime, member.process.child.pid, application):
+                async with member.sidecar.stop_application(entry):
                     member.terminal.reset()
                     member.note_restart(entry, self.starter.output.history.next_number)
                     member.release()
@@ -232,23 +225,23 @@ class Supervisor:
     async def _replace_sidecar(self, member: Member, entry: Entry) -> None:
         assert self._applications_nursery is not None
         member.note_restart(entry, self.starter.output.history.next_number)
-        process = member.process = self.starter.start_sidecar(entry, member.terminal)
+        sidecar = member.sidecar = self.starter.start_sidecar(entry, member.terminal)
         self._applications_nursery.start_soon(self._follow, member, self._applications_nursery.cancel_scope)
 
         async def wait_callable() -> None:
-            await _wait_admin_address(process)
-            callers = [*self._proxies, *(each.process for each in self._members if each.is_running)]
-            await self._wait_endpoints([each.log.admin_address for each in callers if each.log.admin_address], [entry])
+            await _wait_admin_address(sidecar.name, sidecar.log)
+            admins = [self._gateway, *(each.sidecar.log.admin_address for each in self._members if each.is_running)]
+            await self._wait_endpoints(list(filter(None, admins)), [entry])
 
-        await _wait_first(wait_callable, process.wait_exit)
+        await _wait_first(wait_callable, sidecar.wait_exit)
         member.release()
 
     async def _judge_start(self, member: Member) -> RestartResult:
-        name, process = member.entry.name, member.process
+        name, sidecar = member.entry.name, member.sidecar
         timeout = LISTEN_TIMEOUT if member.has_listened else SETTLE_TIME
         with trio.move_on_after(math.inf if member.entry.service == plan.RELEASE_SERVICE else timeout):
-            await _wait_first(member.listens.wait, process.wait_exit)
-        if (code := process.child.poll()) is not None:
+            await _wait_first(member.listens.wait, sidecar.wait_exit)
+        if (code := sidecar.code) is not None:
             text = f"{name} has started, and has exited ({describe_exit(code)})"
             if not code:
                 return RestartResult(text)
@@ -285,12 +278,13 @@ class Supervisor:
 
         await member.terminal.end_unanswered_input(report)
 
-    async def _wait_ready(self, proxies: Sequence[Process]) -> None:
+    async def _wait_ready(self, gateway_log: ProcessLog, sidecars: Sequence[Sidecar]) -> None:
         async with trio.open_nursery() as start_nursery:
-            for proxy in proxies:
-                start_nursery.start_soon(_fail_on_exit, proxy)
-            admins = [await _wait_admin_address(proxy) for proxy in proxies]
-            await self._wait_endpoints(admins, self.layout.entries)
+            for sidecar in sidecars:
+                start_nursery.start_soon(_fail_on_exit, sidecar)
+            self._gateway = await _wait_admin_address("the gateway", gateway_log)
+            admins = [await _wait_admin_address(sidecar.name, sidecar.log) for sidecar in sidecars]
+            await self._wait_endpoints([self._gateway, *admins], self.layout.entries)
             start_nursery.cancel_scope.cancel()
 
     async def _wait_endpoints(self, admins: Sequence[Address], entries: Sequence[Entry]) -> None:
@@ -308,7 +302,7 @@ class Supervisor:
         for member in contested:
             with trio.move_on_after(CONTESTED_TIMEOUT):
                 await _wait_first(
-                    partial(self._report_addresses, member), member.listens.wait, member.process.wait_exit
+                    partial(self._report_addresses, member), member.listens.wait, member.sidecar.wait_exit
                 )
             if not member.has_listened:
                 raise StartError(self.layout.contested[member.entry.service])
@@ -337,7 +331,7 @@ class Supervisor:
         """Report the addresses of an application, and its exit. The others continue, unless a command needs it."""
         async with trio.open_nursery() as member_nursery:
             member_nursery.start_soon(self._report_addresses, member)
-            code = await member.process.wait_exit()
+            code = await member.sidecar.wait_exit()
             member_nursery.cancel_scope.cancel()
         self._report(member, f"{member.entry.name} has exited ({describe_exit(code)})")
         if code and self.command:
@@ -345,7 +339,7 @@ class Supervisor:
             applications_scope.cancel()
 
     async def _report_addresses(self, member: Member) -> None:
-        async for own in member.process.log.application_addresses:
+        async for own in member.sidecar.log.application_addresses:
             member.has_listened = True
             member.listens.set()
             self._report(member, address_line(member.entry.service, own, self.layout.gateway.port))
@@ -380,18 +374,18 @@ async def _wait_first(*waits: Callable[[], Awaitable[object]]) -> None:
 async def _wait_release(members: Sequence[Member]) -> None:
     """Wait until the migrations have succeeded. After their failure, the caller is cancelled."""
     for member in members:
-        if member.entry.service == plan.RELEASE_SERVICE and await member.process.wait_exit():
+        if member.entry.service == plan.RELEASE_SERVICE and await member.sidecar.wait_exit():
             await trio.sleep_forever()
 
 
-async def _fail_on_exit(process: Process) -> NoReturn:
+async def _fail_on_exit(process: Process | Sidecar) -> NoReturn:
     code = await process.wait_exit()
     raise StartError(f"{process.name} has exited ({describe_exit(code)}); --verbose shows its whole log", exit_code=1)
 
 
-async def _wait_admin_address(proxy: Process) -> Address:
+async def _wait_admin_address(name: str, log: ProcessLog) -> Address:
     with trio.move_on_after(READY_TIMEOUT):
-        await proxy.log.is_ready.wait()
-    if proxy.log.admin_address is not None:
-        return proxy.log.admin_address
-    raise StartError(f"{proxy.name} is not ready after {READY_TIMEOUT:.0f} s; --verbose shows its log", exit_code=1)
+        await log.is_ready.wait()
+    if log.admin_address is not None:
+        return log.admin_address
+    raise StartError(f"{name} is not ready after {READY_TIMEOUT:.0f} s; --verbose shows its log", exit_code=1)

@@ -119,7 +119,7 @@ class LineTerminal:
         os.set_blocking(self.stdout, True)
 
     def release(self, *, ends_input: bool) -> None:
-        """Let the command begin: see ``entry_command``. ``ends_input`` has no effect on a terminal."""
+        """Let the command begin: see ``application_command``. ``ends_input`` has no effect on a terminal."""
         os.write(self._writer(), b"\n")
         self._is_released = True
         if self._pipe is not None and ends_input and not self._viewers:

@@ -1,5 +1,6 @@
 """A tree has all that a command has started, and nothing else."""
 
+import itertools
 import os
 import shutil
 import signal
@@ -13,7 +14,7 @@ import trio
 
 from meshd.app.process import tree as tree_module
 from meshd.app.process.sockets import LsofSockets, ProcSockets, parse_lsof
-from meshd.app.process.tree import Process, ProcessTree, find_members, read_proc, run_ps
+from meshd.app.process.tree import Process, ProcessTree, SharedRead, find_members, read_proc, run_ps
 from meshd.net import linux
 from meshd.net.address import Address
 from meshd.net.linux import list_listeners
@@ -129,3 +130,16 @@ async def test_a_system_without_a_list_of_processes_still_stops_the_child(monkey
     child = await trio.lowlevel.open_process(["sleep", "60"])
     ProcessTree([child.pid]).send_signal(signal.SIGTERM)
     assert await child.wait() == -signal.SIGTERM
+
+
+async def test_tasks_that_ask_together_share_a_read_and_later_ones_do_not():
+    shared, results = SharedRead(itertools.count().__next__), []
+
+    async def ask():
+        results.append(await shared.get())
+
+    async with trio.open_nursery() as nursery:
+        for _ in range(3):
+            nursery.start_soon(ask)
+    await ask()
+    assert results == [0, 0, 0, 1]

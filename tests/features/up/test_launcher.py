@@ -31,6 +31,22 @@ spec:
   action: DENY
   rules: [{from: [{source: {principals: [cluster.local/ns/default/sa/web]}}]}]
 """
+ECHO = """\
+import os, socket
+server = socket.create_server(("127.0.0.1", int(os.environ["PORT"])))
+while True:
+    with server.accept()[0] as client:
+        while (data := client.recv(100)) and b"HTTP" not in data:
+            client.sendall(data)
+"""
+ECHO_CLIENT = """\
+import os, socket
+host, port = os.environ["MESH_DB_URL"].removeprefix("http://").split(":")
+connection = socket.create_connection((host, port))
+while True:
+    connection.sendall(b"\\0" + open("word", "rb").read())
+    print("echo", connection.recv(100)[1:].decode())
+"""
 
 
 def write_procfile(project: Path, **commands: str) -> None:
@@ -86,33 +102,100 @@ def test_a_project_from_start_to_stop(tmp_path):
         assert (processes.pids(), runtime.exists()) == (set(), False)
 
 
+def proxies_pid(up: Program) -> int:
+    children = (each.pid for each in read_proc() if each.parent == up.process.pid)
+    return next(pid for pid in children if "up.proxies" in Path(f"/proc/{pid}/cmdline").read_text())
+
+
 @needs_linux
-def test_the_processes_share_their_modules_and_nothing_else(tmp_path, monkeypatch):
-    monkeypatch.setenv("PYTHONPROFILEIMPORTTIME", "1")
+def test_one_process_has_the_proxies_and_an_application_gets_nothing_of_it(tmp_path, monkeypatch):
     monkeypatch.setenv("MESHD_JOIN_TOKEN", "launcher-secret")
-    write_procfile(tmp_path, one="echo $((6 * 7)); sleep 600", other="echo $((6 * 7)); sleep 600")
-    with running_up(tmp_path) as up:
+    write_procfile(tmp_path, one="echo $((6 * 7)); exec sleep 600", other="echo $((6 * 7)); exec sleep 600")
+    with running_up(tmp_path, "--verbose") as up:
         up.wait_for(r"(?s)\| 42\n.*\| 42\n")
-        children = [each.pid for each in read_proc() if each.parent == up.process.pid]
-        files = [
-            {str(link.readlink()) for link in Path(f"/proc/{pid}/fd").glob("*") if link.exists()} for pid in children
-        ]
-        for pid, own in zip(children, files, strict=True):
+        proxies = proxies_pid(up)
+        assert len([each for each in read_proc() if each.parent == up.process.pid]) == 2
+        applications = [each.pid for each in read_proc() if each.parent == proxies]
+        assert len(applications) == 2
+        files = []
+        for pid in applications:
             assert os.getsid(pid) == pid
             assert b"launcher-secret" not in Path(f"/proc/{pid}/environ").read_bytes()
-            assert str(tmp_path) not in own, "it has the launcher's lock"
-        sockets = [name for own in files for name in own if name.startswith("socket:")]
-        assert len(sockets) == len(set(sockets))
-        commands = " ".join(Path(f"/proc/{pid}/cmdline").read_text() for pid in children)
-        assert re.findall(r"meshd (up|run --service \w+)", commands) == ["run --service one", "run --service other"]
-        imported = re.findall(r"\| one: import time:.*\| +(\S+)", up.text)
-        assert 0 < len(imported) < 15, "add them to SHARED_MODULES"
-        keys = {path.read_bytes() for path in (tmp_path / "run/projects").glob("*/state/*/identity.json")}
-        assert len({re.search(rb"PRIVATE KEY(.*?)END", each)[1] for each in keys}) == 3
+            files.append({str(link.readlink()) for link in Path(f"/proc/{pid}/fd").iterdir()})
+        # Its input, its terminal, and the pipe that ends it with its sidecar.
+        assert ([len(own) for own in files], files[0] & files[1]) == ([3, 3], set())
+
+        status = up.run_meshd("proxy-status")[1]
+        for name in ("one", "other"):
+            assert re.search(rf"^{name}\.", status, re.MULTILINE), status
+            assert up.text.count(f"| {name}: starting the application") == 1
+        assert up.run_meshd("reload", str(proxies))[0] == 0
+        assert up.run_meshd("proxy-config", "listeners", "one")[0] == 0
 
 
-def test_a_launcher_that_cannot_fork_starts_programs(tmp_path):
-    """A closed standard input has the same effect as macOS."""
+def test_the_end_of_one_line_leaves_the_connections_of_the_others(tmp_path):
+    (tmp_path / "echo.py").write_text(ECHO)
+    (tmp_path / "client.py").write_text(ECHO_CLIENT)
+    write_procfile(
+        tmp_path,
+        db=f"{sys.executable} echo.py",
+        client=f"{sys.executable} client.py",
+        api=f"echo pid $$; exec {SERVER} $PORT",
+    )
+
+    def check_connection(word: str) -> None:
+        (tmp_path / "word").write_text(f"{word}\n")
+        up.wait_for(rf"client +\| echo {word}")
+
+    os.mkfifo(tmp_path / "word")
+    with running_up(tmp_path, "--verbose") as up:
+        up.wait_for("api is at")
+        check_connection("first")
+        assert up.run_meshd("restart", "api")[0] == 0
+        check_connection("restarted")
+        os.kill(int(re.findall(r"\| pid (\d+)", up.text)[-1]), signal.SIGKILL)
+        up.wait_for(r"api has exited \(exit code 137\)")
+        check_connection("killed")
+        assert up.run_meshd("restart", "api")[0] == 0
+        assert call(up, "api")[0] == 200
+        admin = re.findall(r"api: ready .*admin: ([\d.:]+)", up.text)[-1]
+        assert status_and_text(f"http://{admin}/quitquitquit", "POST")[0] == 200
+        until(lambda: up.text.count("api has exited") == 2)
+        check_connection("removed")
+
+
+def test_traffic_continues_while_the_launcher_is_suspended(tmp_path):
+    write_procfile(tmp_path, web=f"{SERVER} $PORT", api=f"{SERVER} $PORT")
+    with running_up(tmp_path) as up:
+        up.wait_for(r"(?s) is at .* is at ")
+        up.signal(signal.SIGSTOP)
+        try:
+            assert call(up, "web", "/api") == (200, f"None {WEB}")
+        finally:
+            up.signal(signal.SIGCONT)
+
+
+@needs_linux
+@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGSTOP], ids=str)
+def test_no_application_outlives_the_process_with_the_proxies(tmp_path, number):
+    write_procfile(tmp_path, web="trap '' HUP INT TERM; (sleep 600 &); echo $((6 * 7)); sleep 600")
+    with running_up(tmp_path) as up:
+        up.wait_for(r"web +\| 42")
+        processes = ProcessTree([up.process.pid])
+        try:
+            os.kill(proxies_pid(up), number)
+            if number == signal.SIGKILL:
+                assert (up.wait(), "the process with the proxies has exited (SIGKILL)" in up.text) == (1, True)
+            else:
+                up.signal(signal.SIGTERM)
+                up.wait_for("Stopping")
+                assert up.stop() == 0
+            until(lambda: not processes.pids())
+        finally:
+            processes.send_signal(signal.SIGKILL)
+
+
+def test_a_launcher_without_standard_input(tmp_path):
     write_procfile(tmp_path, web="sleep 600")
     script = f'exec "$0" -P -m meshd {" ".join(UP)} -- sh -c "exit 7" <&-'
     places = {name: str(tmp_path / "run") for name in ("MESHD_RUNTIME_DIR", "XDG_STATE_HOME")}

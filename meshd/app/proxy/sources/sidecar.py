@@ -140,7 +140,8 @@ class SidecarSources:
         if self.tunnels is not None:
             self.tunnels.join(access, self._node)
         self._prepare_application(address.host)
-        identity = NodeIdentity(workload.namespace, _account(workload), self._node, self._state, registration)
+        state = self._state if settings.saves_state else None
+        identity = NodeIdentity(workload.namespace, _account(workload), self._node, state, registration)
         return create_control_source(access, identity, settings, self.parts, inbound=inbound)
 
     def _prepare_application(self, registered_host: str) -> None:

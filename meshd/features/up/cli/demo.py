@@ -45,8 +45,8 @@ def demo(
 ) -> None:
     """Run the Bookinfo application in a mesh: a control plane, a gateway, and four services.
 
-    Some services run in several versions, each with its own sidecar. All are separate processes on 127.0.0.1.
-    Ctrl-C stops all of them.
+    Some services run in several versions, each with its own sidecar. All of them listen on 127.0.0.1.
+    Ctrl-C stops them.
     """
     settings = DemoSettings(directory=dir, port=port or DemoSettings().port, keep=keep, check=check, visits=visits)
     from meshd.features.up.demo.launcher import run

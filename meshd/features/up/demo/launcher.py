@@ -27,10 +27,8 @@ from meshd.disk.files import permission_problem
 from meshd.errors import MeshdError, StartError
 from meshd.features.up.demo import tour
 from meshd.features.up.demo.plan import (
-    CERTIFICATE_TTL,
     PORTS_NEEDED,
     PROMETHEUS_FILE,
-    TOUR_CERTIFICATE_TTL,
     VERSIONS,
     DemoSettings,
     Plan,
@@ -124,8 +122,7 @@ async def _main(settings: DemoSettings, directory: Path) -> int:
     async with open_dependencies() as deps:
         with contextlib.closing(PortReservations()) as ports:
             gateway = ports.take_address(settings.port)
-            ttl = TOUR_CERTIFICATE_TTL if settings.check else CERTIFICATE_TTL
-            plan = make_plan(directory, gateway, ports.take(PORTS_NEEDED, deps.rng), certificate_ttl=ttl)
+            plan = make_plan(directory, gateway, ports.take(PORTS_NEEDED, deps.rng), is_tour=settings.check)
             (directory / PROMETHEUS_FILE).write_text(prometheus_targets_json(plan))
             demo = Demo(plan, Children(environment(plan, os.environ)))
             return await Session(demo.children, report).run(partial(demo.run, Visitor.make(plan, deps), settings))

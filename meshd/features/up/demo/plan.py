@@ -8,7 +8,8 @@ from pathlib import Path
 
 import attrs
 
-from meshd.app.settings import ListenAddress
+from meshd.app import settings
+from meshd.app.settings import ListenAddress, Logging, SidecarSettings
 from meshd.internals.switch import without_settings
 from meshd.net.address import Address
 
@@ -21,6 +22,14 @@ TOUR_CERTIFICATE_TTL = "40s"
 It is short, so that a tour of one minute sees a renewal, after half of it.
 """
 PROMETHEUS_FILE = "prometheus.json"
+LOGS = "logs"
+RESTART_DELAY = 1.0
+"""Seconds between a crash and a new start."""
+MIN_UPTIME = 3.0
+"""Seconds. A process that ends earlier has not really started."""
+TOUR_VICTIM = "reviews-v2.sidecar"
+"""The tour kills this sidecar, so there it has a process of its own."""
+_LOADER = "meshd.app.process.launcher"
 
 VERSIONS: tuple[tuple[str, str], ...] = (
     ("productpage", "v1"),
@@ -63,6 +72,11 @@ class Workload:
         return f"{self.service}-{self.version}"
 
     @property
+    def sidecar_name(self) -> str:
+        """``reviews-v2.sidecar``."""
+        return f"{self.name}.sidecar"
+
+    @property
     def account(self) -> str:
         """The service account, with the name from the sample."""
         return f"bookinfo-{self.service}"
@@ -75,6 +89,8 @@ class Member:
     name: str
     command: Command
     needs_control: bool = False
+    reports: bool = False
+    """Whether its standard output is for the user."""
 
 
 @attrs.frozen
@@ -87,7 +103,7 @@ class Plan:
     control: int
     console: int
     workloads: tuple[Workload, ...]
-    certificate_ttl: str = CERTIFICATE_TTL
+    is_tour: bool = False
 
     @property
     def store(self) -> Path:
@@ -101,8 +117,8 @@ class Plan:
 
     @property
     def logs(self) -> Path:
-        """The directory with a log file for each process."""
-        return self.directory / "logs"
+        """The directory with a log file for each process and sidecar."""
+        return self.directory / LOGS
 
     @property
     def runtime(self) -> Path:
@@ -121,8 +137,8 @@ class Plan:
 
     @property
     def admins(self) -> dict[str, Address]:
-        """The address of every proxy's admin interface, by process name."""
-        addresses = {f"{each.name}.sidecar": Address(HOST, each.admin) for each in self.workloads}
+        """The address of every proxy's admin interface, by its name."""
+        addresses = {each.sidecar_name: Address(HOST, each.admin) for each in self.workloads}
         return addresses | {"gateway": Address(HOST, self.gateway_admin)}
 
     def workload(self, name: str) -> Workload:
@@ -132,41 +148,58 @@ class Plan:
     def members(self) -> tuple[Member, ...]:
         """All processes, in the order of their start."""
         apps = tuple(_app_member(each) for each in self.workloads)
-        sidecars = tuple(self._sidecar(each) for each in self.workloads)
+        separate = [each for each in self.workloads if self.is_tour and each.sidecar_name == TOUR_VICTIM]
+        sidecars = [self._sidecars("sidecars", [each for each in self.workloads if each not in separate])]
+        if separate:
+            sidecars.append(self._sidecars(TOUR_VICTIM, separate))
         return (self._control(), *apps, *sidecars, self._gateway())
 
     def _control(self) -> Member:
         command: Command = ("meshd", "control", "--store", str(self.store))
         command += ("--state", str(self.directory / "state" / "control"))
         command += ("--listen", f"{HOST}:{self.control}", "--console", f"{HOST}:{self.console}")
-        return Member("control", (*command, "--certificate-ttl", self.certificate_ttl))
+        ttl = TOUR_CERTIFICATE_TTL if self.is_tour else CERTIFICATE_TTL
+        return Member("control", (*command, "--certificate-ttl", ttl))
 
     def _gateway(self) -> Member:
-        command = ("meshd", "gateway", "--port", f"8080={self.gateway}")
-        return Member("gateway", command + self._proxy("gateway", self.gateway_admin), needs_control=True)
+        command: Command = ("meshd", "gateway", "--port", f"8080={self.gateway}")
+        command += ("--admin", f"{HOST}:{self.gateway_admin}", "--health", "off", "--stats", "off")
+        return Member("gateway", (*command, "--state", str(self.directory / "state" / "gateway")), needs_control=True)
 
-    def _sidecar(self, workload: Workload) -> Member:
-        command: Command = ("meshd", "sidecar", "--upstream", f"{HOST}:{workload.app}")
-        command += ("--service", workload.service, "--version", workload.version)
-        command += ("--service-account", workload.account)
-        command += ("--inbound", f"{HOST}:{workload.inbound}", "--outbound", f"{HOST}:{workload.outbound}")
-        return Member(
-            f"{workload.name}.sidecar", command + self._proxy(workload.name, workload.admin), needs_control=True
-        )
+    def _sidecars(self, name: str, workloads: Iterable[Workload]) -> Member:
+        fields = json.dumps([attrs.astuple(workload) for workload in workloads])
+        command = (_LOADER, "meshd.features.up.demo.sidecars", str(self.directory), fields)
+        return Member(name, command, needs_control=True, reports=True)
 
-    def _proxy(self, name: str, admin: int) -> Command:
-        state = self.directory / "state" / name
-        return ("--admin", f"{HOST}:{admin}", "--health", "off", "--stats", "off", "--state", str(state))
+
+def sidecar_settings(workload: Workload, directory: Path) -> SidecarSettings:
+    """The settings of a workload's sidecar in the demo with this directory."""
+
+    def listen_at(port: int) -> ListenAddress:
+        return ListenAddress(Address(HOST, port), explicit=True)
+
+    off = ListenAddress(None, explicit=True)
+    return SidecarSettings(
+        workload=settings.Workload("default", workload.account, workload.service, (("version", workload.version),)),
+        upstream=Address(HOST, workload.app),
+        inbound=listen_at(workload.inbound),
+        outbound=listen_at(workload.outbound),
+        admin=listen_at(workload.admin),
+        health=off,
+        stats=off,
+        state=directory / "state" / workload.name,
+        logging=Logging(access_log=str(directory / LOGS / f"{workload.sidecar_name}.log")),
+    )
 
 
 def _app_member(workload: Workload) -> Member:
-    modules = ("meshd.app.process.launcher", "meshd.features.up.demo.service")
+    modules = (_LOADER, "meshd.features.up.demo.service")
     command = (*modules, workload.service, "--version", workload.version)
     addresses = ("--listen", f"{HOST}:{workload.app}", "--mesh", f"{HOST}:{workload.outbound}")
     return Member(workload.name, command + addresses)
 
 
-def make_plan(directory: Path, gateway: Address, ports: Iterable[int], *, certificate_ttl: str) -> Plan:
+def make_plan(directory: Path, gateway: Address, ports: Iterable[int], *, is_tour: bool) -> Plan:
     """A plan with ``PORTS_NEEDED`` free ports."""
     free = iter(ports)
     workloads = tuple(
@@ -180,7 +213,7 @@ def make_plan(directory: Path, gateway: Address, ports: Iterable[int], *, certif
         control=next(free),
         console=next(free),
         workloads=workloads,
-        certificate_ttl=certificate_ttl,
+        is_tour=is_tour,
     )
 
 

@@ -9,15 +9,10 @@ import trio
 
 from meshd.children import describe_exit, wait_exit
 from meshd.errors import StartError
-from meshd.features.up.demo.plan import Member, Plan
-from meshd.features.up.runner.children import Children
+from meshd.features.up.demo.plan import MIN_UPTIME, RESTART_DELAY, Member, Plan
+from meshd.features.up.runner.children import Children, Streams
 from meshd.features.up.runner.session import Report, wait_control_plane
-from meshd.features.up.runner.spares import Streams
 
-RESTART_DELAY = 1.0
-"""Seconds between a crash and a new start."""
-MIN_UPTIME = 3.0
-"""Seconds. A process that ends earlier has not really started."""
 MAX_FAILED_STARTS = 3
 """Failed starts in a row before the demo gives up."""
 LOG_LINES = 3
@@ -38,7 +33,8 @@ async def supervise(member: Member, plan: Plan, children: Children, report: Repo
         started = trio.current_time()
         with log.open("ab") as file:
             command = (sys.executable, "-m", *member.command)
-            process = children.start(member.name, command, Streams(stdout=file, stderr=file))
+            stdout = None if member.reports else file
+            process = children.start(member.name, command, Streams(stdout=stdout, stderr=file))
         code = await wait_exit(process)
         failures = failures + 1 if trio.current_time() - started < MIN_UPTIME else 0
         if failures >= MAX_FAILED_STARTS:

@@ -23,7 +23,7 @@ from meshd.disk import bounded
 from meshd.durations import describe_duration
 from meshd.errors import ConnectionLost, MeshdError
 from meshd.features.up.demo.page import Hop
-from meshd.features.up.demo.plan import HOST, Plan, Workload
+from meshd.features.up.demo.plan import HOST, TOUR_VICTIM, Plan, Workload
 from meshd.features.up.demo.service import demo_client
 from meshd.features.up.runner.children import Children
 from meshd.features.up.runner.session import Report
@@ -344,7 +344,7 @@ class Tour:
 
     async def sidecar(self) -> str:
         async with self._traffic() as traffic:
-            old_pid = await self._kill("reviews-v2.sidecar")
+            old_pid = await self._kill(TOUR_VICTIM)
             await self._wait_page(lambda page: page.reviews == "reviews-v2", "a response from reviews-v2")
         return f"SIGKILL to {old_pid}; reviews-v2 is back; {traffic.verdict()}"
 

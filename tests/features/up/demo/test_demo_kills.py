@@ -25,7 +25,7 @@ BACK_WITHIN = 60.0
 """Seconds from a kill until everything is whole again (a busy machine; a quiet one needs two)."""
 WATCHED = 10
 """Pages looked at right after a kill."""
-NEEDED = ("gateway", "productpage-v1", "productpage-v1.sidecar")
+NEEDED = ("gateway", "productpage-v1", "sidecars")
 """Without these there is no page at all."""
 
 
@@ -62,12 +62,14 @@ def name_of(command: str) -> str:
         return "control"
     if " gateway " in command:
         return "gateway"
-    service = re.search(r"(?:--service|demo\.service) (\S+)", command)
+    if "demo.sidecars " in command:
+        return "sidecars"
+    service = re.search(r"demo\.service (\S+)", command)
     version = re.search(r"--version (\S+)", command)
     if service is None or version is None:
         # A new process has the command line of the demo until it runs its own program.
         return "starting"
-    return f"{service[1]}-{version[1]}" + (".sidecar" if " sidecar " in command else "")
+    return f"{service[1]}-{version[1]}"
 
 
 def named(pid: int) -> dict[str, int]:
@@ -79,7 +81,7 @@ def named(pid: int) -> dict[str, int]:
 def test_every_process_may_die(demo: Demo, url: str) -> None:
     program = demo.program
     victims = named(program.process.pid)
-    assert len(victims) == 16
+    assert len(victims) == 10
     # The control plane must have stored all proxies before it is killed.
     until(lambda: sum(len(json.loads(file.read_text())) for file in demo.directory.rglob("nodes.json")) >= PROXIES)
     for name in sorted(victims):

@@ -20,8 +20,9 @@ PAGES = 40
 def test_only_calls_of_before_are_allowed(demo: Demo, url: str, store: Path, tmp_path: Path) -> None:
     policies = proposed_for_visitors(demo, url, tmp_path)
     # The product page does not call the ratings itself.
-    command = Path(f"/proc/{process_of(demo.directory, 'sidecar', 'productpage')}/cmdline").read_text().split("\0")
-    ratings = f"http://{command[command.index('--outbound') + 1]}/ratings/0"
+    page = process_of(demo.directory, "meshd.features.up.demo.service", "productpage")
+    command = Path(f"/proc/{page}/cmdline").read_text().split("\0")
+    ratings = f"http://{command[command.index('--mesh') + 1]}/ratings/0"
     assert status_and_text(ratings, host="ratings:9080")[0] == 200
     (store / "policies.yaml").write_text(policies)
     until(lambda: status_and_text(ratings, host="ratings:9080")[0] == 403)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import signal
 import time
 import urllib.request
@@ -22,7 +23,8 @@ from tests.features.up.demo.visitor import (
     shows_v2,
     shows_v3,
 )
-from tests.support.system.programs import MAX_SIDECAR_KIB, PATIENCE, running, until
+from tests.support.system.http import status_and_text
+from tests.support.system.programs import MAX_SIDECAR_KIB, PATIENCE, needs_linux, running, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
@@ -126,12 +128,11 @@ def test_a_broken_file_changes_nothing(url: str, store: Path) -> None:
     ("words", "name"),
     [
         (("meshd", "gateway"), "gateway"),
-        (("sidecar", "productpage"), "productpage-v1.sidecar"),
+        (("meshd.features.up.demo.sidecars",), "sidecars"),
         (("meshd.features.up.demo.service", "productpage"), "productpage-v1"),
         pytest.param(("meshd.features.up.demo.service", "details", "v1"), "details-v1", marks=pytest.mark.long),
-        # Each tour kills the control plane and the sidecar of a backend, too.
+        # Each tour kills the control plane, too.
         pytest.param(("meshd", "control"), "control", marks=pytest.mark.long),
-        pytest.param(("sidecar", "ratings"), "ratings-v1.sidecar", marks=pytest.mark.long),
     ],
     ids=lambda value: value if isinstance(value, str) else None,
 )
@@ -150,19 +151,24 @@ def test_whoever_is_killed_comes_back(url: str, demo: Demo, store: Path, words: 
     browser.until(lambda page: page.reviews == "reviews-v2", row=1)
 
 
-def test_sidecars_are_small(demo: Demo) -> None:
-    sizes = {}
-    for process in Path("/proc").glob("[0-9]*"):
-        try:
-            command = (process / "cmdline").read_text().split("\0")
-            status = (process / "status").read_text()
-        except OSError:
-            continue
-        if str(demo.directory) in " ".join(command) and ("sidecar" in command or "gateway" in command):
-            sizes[" ".join(command[3:9])] = int(status.partition("VmRSS:")[2].split()[0])
-    assert len(sizes) == 8
-    # Of all together: what one of them once needed for a moment stays in its heap, and a machine pays for the sum.
-    assert sum(sizes.values()) <= len(sizes) * MAX_SIDECAR_KIB, sizes
+def test_a_sidecar_has_its_own_log_and_comes_back_alone(url: str, demo: Demo) -> None:
+    sidecars = process_of(demo.directory, "meshd.features.up.demo.sidecars")
+    log = demo.directory / "logs/ratings-v1.sidecar.log"
+    starts = re.findall(r" ready .*admin=(\S+)", log.read_text())
+    assert len(set(starts)) == 1
+    assert status_and_text(f"http://{starts[0]}/quitquitquit", "POST")[0] == 200
+    demo.program.wait_for(r"ratings-v1.sidecar exited \(it was asked to stop\); restarting it")
+    until(lambda: len(re.findall(" ready .*admin=", log.read_text())) > len(starts))
+    requests = log.read_text().count("GET /ratings/")
+    until(lambda: Browser(url).look() and log.read_text().count("GET /ratings/") > requests)
+    assert "GET /productpage" not in log.read_text()
+    assert process_of(demo.directory, "meshd.features.up.demo.sidecars") == sidecars
+
+
+@needs_linux
+def test_all_sidecars_need_the_memory_of_two(demo: Demo) -> None:
+    status = Path(f"/proc/{process_of(demo.directory, 'meshd.features.up.demo.sidecars')}/status").read_text()
+    assert int(status.partition("VmRSS:")[2].split()[0]) <= 2 * MAX_SIDECAR_KIB
 
 
 @pytest.mark.long

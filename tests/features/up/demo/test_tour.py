@@ -22,7 +22,7 @@ CALLER = "spiffe://cluster.local/ns/default/sa/somebody"
 
 
 def plan(directory: Path) -> Plan:
-    made = make_plan(directory, Address("127.0.0.1", 8080), range(20_000, 20_000 + PORTS_NEEDED), certificate_ttl="24h")
+    made = make_plan(directory, Address("127.0.0.1", 8080), range(20_000, 20_000 + PORTS_NEEDED), is_tour=True)
     made.store.mkdir()
     made.examples.mkdir()
     for name in ("reviews-v3", "reviews-80-20", "ratings-abort", "ratings-delay", "ratings-deny", "details-rollout"):
@@ -202,13 +202,10 @@ async def test_a_tour_ends(tmp_path: Path, autojump_clock: trio.testing.MockCloc
 def test_every_process_has_its_own_ports(tmp_path: Path) -> None:
     made = plan(tmp_path)
     members = made.members()
-    assert len({member.name for member in members}) == len(members) == 16
+    assert len({member.name for member in members}) == len(members) == 11
     ports = [port for each in made.workloads for port in (each.app, each.inbound, each.outbound, each.admin)]
     assert len({*ports, made.control, made.console, made.gateway_admin}) == PORTS_NEEDED
-    assert [member.name for member in members if member.needs_control] == [
-        *(f"{each.name}.sidecar" for each in made.workloads),
-        "gateway",
-    ]
+    assert [member.name for member in members if member.needs_control] == ["sidecars", "reviews-v2.sidecar", "gateway"]
 
 
 def test_the_users_own_settings_do_not_reach_the_demo(tmp_path: Path) -> None:
