@@ -151,10 +151,14 @@ async def open_gateway(loopback: LoopbackMesh, port: int, tls: DownstreamTls | N
     return GrpcClient(str(proxy.address()), (proxy,), credentials)
 
 
-@pytest.fixture(params=["gateway", "gateway with TLS", "sidecars", "sidecars that are told nothing"])
+@pytest.fixture(
+    params=["gateway", "gateway with TLS", "sidecars", "sidecars that are told nothing", "sidecars in one process"]
+)
 async def client(request: pytest.FixtureRequest, loopback: LoopbackMesh, port: int) -> GrpcClient:
     if "sidecars" in request.param:
-        told = request.param == "sidecars"
+        told = "told nothing" not in request.param
+        if "one process" in request.param:
+            loopback.share_process()
         proxies = await loopback.pair(port, http2=told, client_protocol=not told)
         return GrpcClient(str(proxies[0].address("virtualOutbound")), proxies)
     return await open_gateway(loopback, port, None if request.param == "gateway" else WEB_TLS)

@@ -256,7 +256,10 @@ async def test_a_server_may_close(loopback: LoopbackMesh, http1_server: int) -> 
 
 
 @pytest.mark.slow
-async def test_through_two_sidecars(loopback: LoopbackMesh, http1_server: int) -> None:
+@pytest.mark.parametrize("is_shared", [False, True], ids=["two processes", "one process"])
+async def test_through_two_sidecars(loopback: LoopbackMesh, http1_server: int, is_shared: bool) -> None:
+    if is_shared:
+        loopback.share_process()
     for http2 in (False, True):
         out, _ = await loopback.pair(http1_server, between=http2)
         with trio.fail_after(3 * PATIENCE):

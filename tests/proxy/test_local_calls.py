@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import logging
-from contextlib import ExitStack
+import re
+from contextlib import ExitStack, closing
 from contextvars import ContextVar
 from functools import cache
 from random import Random
@@ -11,10 +12,13 @@ from random import Random
 import attrs
 import pytest
 import trio
+import trio.testing
 
-from meshd.errors import ConnectionLost
+from meshd.errors import ConnectionLost, MeshdError
 from meshd.net.address import Address
 from meshd.net.handover import TransferableResources
+from meshd.net.http.headers import ResponseHead
+from meshd.net.linger import wait_delivered
 from meshd.net.local import tls as local_tls
 from meshd.net.local.connection import LocalSocket
 from meshd.net.local.listeners import LocalListeners, LocalPorts
@@ -24,8 +28,10 @@ from meshd.proxy.downstream import tcp
 from tests.support.builders.pki import make_crl
 from tests.support.builders.resources import resource
 from tests.support.builders.tls import CA, OTHER_CA, issue
-from tests.support.fakes.connections import open_sockets, receive_all, receive_exactly, until
+from tests.support.fakes.backends import FakeUpstream, answer
+from tests.support.fakes.connections import LOOPBACK, open_sockets, receive_all, receive_exactly, until
 from tests.support.mesh.engine import EPOCH
+from tests.support.mesh.sidecars import LoopbackMesh
 from tests.support.mesh.tcp_pair import (
     DENY,
     HOSTS,
@@ -208,6 +214,31 @@ async def test_a_reset_is_passed_on(sidecars, order):
 
 
 @needs_linux
+@pytest.mark.parametrize("size", [30_000, 400_000])
+@pytest.mark.parametrize("order", [1, -1])
+async def test_a_reset_follows_the_data_before_it(sidecars, order, size):
+    client, server = await sidecars.open(b"\0")
+    await server.receive()
+    sender, receiver = (client, server)[::order]
+    await sender.send(bytes(size))
+    await wait_delivered(sender)
+    sender.abort(ConnectionLost("no close_notify"))
+    await trio.testing.wait_all_tasks_blocked()
+    assert await receive_exactly(receiver, size) == bytes(size)
+    await expect_reset(receiver)
+
+
+@pytest.mark.parametrize("name", HOSTS)
+async def test_a_sidecar_that_ends_resets_both_applications(sidecars, name):
+    client, server = await sidecars.open(b"\0")
+    await server.receive()
+    for acceptor in sidecars.proxies[name].engine.acceptors:
+        acceptor.connections.cancel_scope.cancel()
+    for each in (client, server):
+        await expect_reset(each)
+
+
+@needs_linux
 @pytest.mark.slow
 async def test_a_reader_that_pauses_stops_the_sender_until_its_reset(sidecars):
     client, server = await sidecars.open(b"\0")
@@ -306,3 +337,44 @@ async def test_a_callee_that_drains_finishes_its_calls_and_gets_no_new_one(sidec
     await server.send(b"rows")
     assert await sidecars.finish(client, server) == [b"rows", b"\0"]
     await until(lambda: all(key[0] != HOSTS["db"] for key in sidecars.listeners.callees))
+
+
+async def start_http(nursery, mesh, behaviour, *, http2):
+    app = FakeUpstream("app", behaviour)
+    address = await nursery.start(app.run, mesh.network, LOOPBACK)
+    caller, callee = await mesh.pair(address.port, http2=http2)
+    return app, caller, callee
+
+
+@pytest.mark.parametrize("http2", [False, True], ids=["h1", "h2"])
+async def test_the_application_gets_the_same_request_as_from_another_process(nursery, http2):
+    mesh, seen = LoopbackMesh(nursery, await open_sockets(nursery)), []
+    upload, download = Random(0).randbytes(700_000), Random(1).randbytes(700_000)
+    for is_shared in (False, True):
+        if is_shared:
+            mesh.share_process()
+        app, caller, callee = await start_http(nursery, mesh, answer(body=download), http2=http2)
+        response = await caller.client.post(caller.address("virtualOutbound"), "/", upload)
+        assert (response.body, app.requests[0].body) == (download, upload)
+        (admitted,) = callee.engine.acceptors[0]._context.admitted.values()
+        assert is_local(admitted.connection) == is_shared
+        caller.client.close()
+        # The request ID is random, and each pair has new certificates.
+        headers = re.sub(rb"[-0-9a-f]{36,}", b"", b"\n".join(app.requests[0].headers.lines))
+        seen.append((headers, attrs.evolve(admitted.info.handshake, peer_certificate=b"")))
+    assert seen[0] == seen[1]
+    assert b"URI=spiffe://" in headers
+
+
+@pytest.mark.parametrize("http2", [False, True], ids=["h1", "h2"])
+@pytest.mark.parametrize("length", [None, 300_001])
+async def test_a_part_of_a_response_never_looks_whole(nursery, http2, length):
+    async def fail(stream, _received):
+        await stream.respond(ResponseHead(200, length=length), bytes(300_000), end=False)
+        await trio.testing.wait_all_tasks_blocked()
+        stream.abort(ConnectionLost("the application has crashed"))
+
+    mesh = LoopbackMesh(nursery, await open_sockets(nursery)).share_process()
+    _, caller, _ = await start_http(nursery, mesh, fail, http2=http2)
+    with closing(caller.client), pytest.raises(MeshdError):
+        await caller.client.get(caller.address("virtualOutbound"))

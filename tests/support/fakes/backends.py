@@ -384,6 +384,12 @@ class FakeClient:
         self._free: dict[object, list[ClientConnection]] = {}
         self._clocked = False
 
+    def close(self) -> None:
+        """Close the free connections."""
+        for clients in self._free.values():
+            while clients:
+                clients.pop().close()
+
     async def get(self, address: Address, target: str = "/", **more: object) -> Answer:
         """A GET; see ``request``."""
         return await self.request(address, "GET", target, **more)  # type: ignore[arg-type]

@@ -11,7 +11,10 @@ import time
 import trio
 
 from meshd.net.address import Address
+from meshd.net.handover import TransferableResources
+from meshd.net.local.listeners import LocalListeners, LocalPorts
 from meshd.net.memory import MemoryNetwork, StaticResolver
+from meshd.net.namespace import PROCESS_NAMESPACE
 from meshd.net.network import SocketNetwork
 from meshd.protocol.snapshot.cluster import Endpoint, Peer, TlsMode, UpstreamTls
 from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, FilterChainMatch, Listener, TcpProxy
@@ -48,6 +51,7 @@ class LoopbackMesh:
     """Starts proxies with real sockets. Made by the fixture ``loopback``; everything in it ends with the test."""
 
     def __init__(self, nursery: trio.Nursery, network: SocketNetwork) -> None:
+        self._local_listeners: LocalListeners | None = None
         self.nursery = nursery
         self.network = network
         self.ca: TestCa = make_ca()
@@ -55,14 +59,25 @@ class LoopbackMesh:
         self.web = FakeSecret(web.chain_pem, web.key_pem, self.ca.root_pem)
         self.secrets = {WEB: self.web}
 
+    def share_process(self) -> LoopbackMesh:
+        """The proxies that start from now on call each other in memory."""
+        self._local_listeners = LocalListeners()
+        return self
+
     async def proxy(self, snapshot: Snapshot, spiffe_id: str = "") -> RunningProxy:
         """A proxy whose listeners are all on ports of their own: ``proxy.address(name)``."""
         source = IdentityHolder(self.ca.issue(spiffe_id) if spiffe_id else None)
         names = tuple((listener.name, ANYWHERE) for listener in snapshot.listeners)
+        network, local_ports = self.network, None
+        if self._local_listeners is not None:
+            resources, poller = TransferableResources(), self.network._poller
+            local_ports = LocalPorts(self._local_listeners, poller, PROCESS_NAMESPACE, resources)
+            network = local_ports.wrap(SocketNetwork(poller, resources))
         return await RunningProxy.start(
             self.nursery,
             snapshot,
-            network=self.network,
+            network=network,
+            local_ports=local_ports,
             tls=proxy_tls(source, self.secrets, time.time),
             bindings=Bindings(names=names),
             resolver=StaticResolver({"localhost": (LOOPBACK,)}),
