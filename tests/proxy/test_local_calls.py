@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import gc
 import logging
 import re
+import weakref
 from contextlib import ExitStack, closing
 from contextvars import ContextVar
 from functools import cache
@@ -145,6 +147,19 @@ async def test_the_callee_gets_the_result_of_a_real_handshake(sidecars):
     # Only the connection over sockets selects the protocol for reuse.
     assert attrs.evolve(local.info.handshake, alpn="") == attrs.evolve(remote.info.handshake, alpn="")
     assert local.info.peer.host == HOSTS["web"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", HOSTS)
+async def test_a_new_certificate_gets_a_handshake_and_frees_the_old_context(sidecars, handshakes, name):
+    await sidecars.call()
+    await sidecars.wait_closed()
+    old = weakref.ref(handshakes.pop()[name == "db"])
+    sidecars.identities[name].current = issue(IDENTITIES[name].spiffe_id)
+    await sidecars.call()
+    await sidecars.wait_closed()
+    gc.collect()
+    assert (len(handshakes), old()) == (1, None)
 
 
 async def test_a_captured_call_has_its_destination(sidecars):

@@ -45,7 +45,7 @@ from meshd.certs.x509.parser import (
 )
 from meshd.errors import ConfigError, IdentityError, LinkFault
 from meshd.internals.tls_chain import has_chains
-from meshd.net.tls.context import NO_CHECK_TIME, VerifyingSslContext
+from meshd.net.tls.context import NO_CHECK_TIME, LocalHandshakes, VerifyingSslContext
 from meshd.pem import CERTIFICATE, PRIVATE_KEY, pem_problem
 from meshd.protocol.snapshot.ciphers import DEFAULT_SUITES, tls12_entries
 
@@ -102,6 +102,8 @@ class TlsContexts:
         """The digests of credentials that OpenSSL has accepted. It needs 3 ms for each."""
         self._built_for: Identity | None = None
         self._mesh_contexts: dict[tuple[object, ...], ssl.SSLContext] = {}
+        self.local_handshakes = LocalHandshakes()
+        """Those with the present mesh contexts."""
         self._other_contexts: dict[tuple[object, ...], ssl.SSLContext] = {}
 
     def identity(self) -> Identity:
@@ -247,6 +249,7 @@ class TlsContexts:
         identity = self.identity()
         if identity is not self._built_for:
             self._mesh_contexts, self._built_for = {}, identity
+            self.local_handshakes = LocalHandshakes()
         key = (settings, server, mode)
         context = self._mesh_contexts.get(key)
         if context is None:

@@ -49,7 +49,7 @@ if TYPE_CHECKING:
     import ssl
 
     from meshd.net.sniffing import SniffResult
-    from meshd.net.tls.context import VerifyingSslContext
+    from meshd.net.tls.context import LocalHandshakes
 
 WINDOW: Final = 64 * KIB
 """Unread bytes at which a sender waits. The last piece may add another ``CHUNK``."""
@@ -62,8 +62,9 @@ def _error(code: int) -> OSError:
 class TlsOffer:
     """A caller's request for a handshake (``tls.py``). ``sniffed``: the content of the ClientHello that it would send."""
 
-    def __init__(self, context: VerifyingSslContext, sniffed: SniffResult) -> None:
+    def __init__(self, context: ssl.SSLContext, handshakes: LocalHandshakes, sniffed: SniffResult) -> None:
         self.context: Final = context
+        self.handshakes: Final = handshakes
         self.sniffed: Final = sniffed
         self.answered: Final = trio.Event()
         self.result: ssl.SSLObject | None = None

@@ -19,16 +19,22 @@ from meshd.net.local.connection import LocalConnection, TlsOffer
 from meshd.net.poller import READABLE
 from meshd.net.sniffing import SniffResult, classify
 from meshd.net.tls.connection import Verify, certificate_host, check_peer, describe_handshake
-from meshd.net.tls.context import VerifyingSslContext
+from meshd.net.tls.context import LocalHandshakes, VerifyingSslContext
 
-MAX_CACHED_HANDSHAKES: Final = 256
-"""For each context of a caller: one for each sidecar that it calls."""
+MAX_CACHED_HELLOS: Final = 256
+"""For each context of a caller: one for each port and subset that it calls."""
 MAX_FLIGHTS: Final = 4
 """A handshake needs three for each side, if the server asks for another key."""
 
 
 async def offer_handshake(
-    connection: LocalConnection, context: ssl.SSLContext, *, server_name: str, verify: Verify, local_uri: str
+    connection: LocalConnection,
+    context: ssl.SSLContext,
+    handshakes: LocalHandshakes,
+    *,
+    server_name: str,
+    verify: Verify,
+    local_uri: str,
 ) -> bool:
     """As ``wrap_client``. Returns False if the caller must use that function instead."""
     assert isinstance(context, VerifyingSslContext)
@@ -37,7 +43,7 @@ async def offer_handshake(
     other = connection.end.other
     if sniffed is None or other is None:
         return False
-    offer = other.offer = TlsOffer(context, sniffed)
+    offer = other.offer = TlsOffer(context, handshakes, sniffed)
     other.post(READABLE)
     try:
         await offer.answered.wait()
@@ -50,20 +56,28 @@ async def offer_handshake(
 
 
 def accept_handshake(
-    connection: LocalConnection, context: ssl.SSLContext, *, server_name: str, verify: Verify | None, local_uri: str
+    connection: LocalConnection,
+    context: ssl.SSLContext,
+    handshakes: LocalHandshakes,
+    *,
+    server_name: str,
+    verify: Verify | None,
+    local_uri: str,
 ) -> bool:
     """As ``wrap_server``. Returns False if the caller must use that function instead."""
     offer = connection.find_offer()
     if offer is None:
         return False
-    cache = offer.context.local_handshakes
-    sides = cache.get(context) or _run_handshake(offer.context, context)
-    if sides is None:
-        return False
-    offer.result, own_side = put_newest(cache, context, sides, MAX_CACHED_HANDSHAKES)
+    caller_sides, own_sides = offer.handshakes.setdefault(context, {}), handshakes.setdefault(offer.context, {})
+    if offer.context not in caller_sides or context not in own_sides:
+        sides = _run_handshake(offer.context, context)
+        if sides is None:
+            return False
+        caller_sides[offer.context], own_sides[context] = sides
+    offer.result = caller_sides[offer.context]
     connection.end.offer = None
     offer.answered.set()
-    _secure(connection, own_side, verify, server_name, local_uri)
+    _secure(connection, own_sides[context], verify, server_name, local_uri)
     return True
 
 
@@ -92,7 +106,7 @@ def _read_hello(context: VerifyingSslContext, server_name: str) -> SniffResult |
     sniffed = classify(output.read(), tls=True, http=False)
     if sniffed is None or sniffed.hello is None:
         return None
-    return put_newest(context.local_hellos, server_name, sniffed, MAX_CACHED_HANDSHAKES)
+    return put_newest(context.local_hellos, server_name, sniffed, MAX_CACHED_HELLOS)
 
 
 def _run_handshake(caller: ssl.SSLContext, callee: ssl.SSLContext) -> tuple[ssl.SSLObject, ssl.SSLObject] | None:

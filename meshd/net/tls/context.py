@@ -9,6 +9,7 @@ import ssl
 from collections.abc import Callable
 from functools import cached_property
 from typing import Any
+from weakref import WeakKeyDictionary
 
 from meshd.caches import put_newest
 from meshd.internals.tls_chain import has_chains, verified_certificates
@@ -21,6 +22,13 @@ MAX_CACHED_PEERS = 64
 """For each context. A peer needs about 5 KiB."""
 MAX_CLIENT_CHAINS = 20_480
 """For each context; as many as OpenSSL keeps sessions of TLS 1.2. A chain needs about 1 KiB without its issuers."""
+
+
+LocalHandshakes = WeakKeyDictionary[ssl.SSLContext, dict[ssl.SSLContext, ssl.SSLObject]]
+"""One sidecar's side of its handshakes in memory (``net/local/tls.py``), by the peer's context and then by its own.
+
+A context must not hold them, because the garbage collector does not see the reference from an ``SSLObject`` back to it.
+"""
 
 
 class ResumableSslObject(ssl.SSLObject):
@@ -95,11 +103,6 @@ class VerifyingSslContext(ssl.SSLContext):
     @cached_property
     def local_hellos(self) -> dict[str, SniffResult]:
         """The content of this client's ClientHello, by server name (``net/local/tls.py``)."""
-        return {}
-
-    @cached_property
-    def local_handshakes(self) -> dict[ssl.SSLContext, tuple[ssl.SSLObject, ssl.SSLObject]]:
-        """Both sides of this client's handshake with each server of the same process."""
         return {}
 
 

@@ -180,7 +180,14 @@ async def _connect_in_mesh(
         from meshd.net.local.tls import offer_handshake
 
         local = cast("LocalConnection", connection)
-        if await offer_handshake(local, context, server_name=server_name, verify=verify, local_uri=keys.local_uri):
+        if await offer_handshake(
+            local,
+            context,
+            keys.contexts.local_handshakes,
+            server_name=server_name,
+            verify=verify,
+            local_uri=keys.local_uri,
+        ):
             return local
     return await wrap_client(
         connection, context, server_hostname=server_name or None, verify=verify, local_uri=keys.local_uri
@@ -274,7 +281,9 @@ async def accept(keys: TlsKeys, connection: Connection, tls: DownstreamTls, serv
         from meshd.net.local.tls import accept_handshake
 
         local = cast("LocalConnection", connection)
-        if accept_handshake(local, context, server_name=server_name, verify=verify, local_uri=local_uri):
+        if accept_handshake(
+            local, context, keys.contexts.local_handshakes, server_name=server_name, verify=verify, local_uri=local_uri
+        ):
             secured = local
     if secured is None:
         secured = await wrap_server(connection, context, verify=verify, server_name=server_name, local_uri=local_uri)
