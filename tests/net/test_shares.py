@@ -2,10 +2,11 @@
 
 from collections import Counter
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from meshd.net.shares import Slots, count_evictions, largest_users, with_reserve
+from meshd.net.shares import Slots, count_evictions, fair_share, largest_users, with_reserve
 
 USERS = st.sampled_from("abcd")
 
@@ -56,3 +57,9 @@ def test_the_reserve_takes_nothing_from_a_single_user():
         slots = Slots(with_reserve(limit))
         assert sum(slots.take("a") for _ in range(limit + 1)) == limit
         assert slots.take("b") == (limit > 8)
+
+
+@given(st.integers(0, 1000), st.lists(st.integers(0, 1000), max_size=6))
+def test_a_fair_share_fills_the_pool_if_no_other_user_keeps_more(capacity, others):
+    share = fair_share(capacity, others)
+    assert share + sum(min(size, share) for size in others) == pytest.approx(capacity)

@@ -153,3 +153,13 @@ async def test_steps_of_a_coroutine_are_watched_and_its_waits_are_not(watchdog: 
 
 def test_the_public_names() -> None:
     assert plans.Answer().status == 403
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("_alarm")
+async def test_a_later_sidecar_of_the_process_leaves_the_time_limit_intact(nursery, start):
+    code = "import time\ndef adapter(request):\n    time.sleep(12)\n"
+    first, _second = [await start(nursery, code, "timeout: 50ms") for _ in range(2)]
+    began = time.perf_counter()
+    assert await first.status() == 500
+    assert time.perf_counter() - began < 10
