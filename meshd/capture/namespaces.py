@@ -1,4 +1,4 @@
-"""Moves this process into the network of a pod, and drops the rights that it does not need there. Linux only."""
+"""Moves this process into the network of a pod or container, and drops the rights that it does not need there. Linux only."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import contextlib
 import ctypes
 import fcntl
 import os
+from functools import cache
 from pathlib import Path
 from typing import Final
 
@@ -13,9 +14,10 @@ from typing import Final
 CLONE_NEWUSER: Final = 0x10000000
 CLONE_NEWNET: Final = 0x40000000
 NS_GET_USERNS: Final = 0xB701
+PR_SET_KEEPCAPS: Final = 8
 PR_SET_NO_NEW_PRIVS: Final = 38
 CAPABILITY_VERSION: Final = 0x20080522
-CAP_NET_ADMIN, CAP_NET_RAW = 12, 13
+CAP_NET_ADMIN, CAP_NET_RAW, CAP_SYS_ADMIN = 12, 13, 21
 
 
 def enter_network(network: int) -> None:
@@ -55,6 +57,28 @@ def enter_pod(network: int) -> None:
     _call_libc("capset", header, (ctypes.c_uint32 * 6)(capabilities, capabilities))
 
 
+def become_user(user: int) -> None:
+    """Change from root to a user and its group, and keep only the right to enter networks. No child program gets it.
+
+    Raises:
+        OSError: the kernel refuses.
+    """
+    for option in (PR_SET_NO_NEW_PRIVS, PR_SET_KEEPCAPS):
+        _call_libc("prctl", option, *map(ctypes.c_ulong, (1, 0, 0, 0)))
+    os.setgroups([])
+    os.setgid(user)
+    os.setuid(user)
+    capabilities = 1 << CAP_SYS_ADMIN
+    _call_libc(
+        "capset", (ctypes.c_uint32 * 2)(CAPABILITY_VERSION, 0), (ctypes.c_uint32 * 6)(capabilities, capabilities)
+    )
+
+
+@cache
+def _libc() -> ctypes.CDLL:
+    return ctypes.CDLL(None, use_errno=True)
+
+
 def _call_libc(function: str, *arguments: object) -> None:
-    if getattr(ctypes.CDLL(None, use_errno=True), function)(*arguments):
+    if getattr(_libc(), function)(*arguments):
         raise OSError(ctypes.get_errno(), f"{function}: {os.strerror(ctypes.get_errno())}")

@@ -16,7 +16,10 @@ from meshd.internals.bytecode import BYTECODE
 
 LAZY_FLAG = "--lazy"
 """Before the module: its start matters more than its memory and its first responses, as for a short command."""
-DOCKER_PROGRAMS = {"meshd.app.docker.program": "proxy", "meshd.app.docker.cleaner": "cleaner"}
+DOCKER_PROGRAMS = {
+    "meshd.app.docker.program": "proxy",
+    "meshd.app.docker.cleaner": "cleaner",
+}
 """An agent starts these in an image that may have another release (``--proxy-image``), so their names never change."""
 
 

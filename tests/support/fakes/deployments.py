@@ -113,6 +113,8 @@ class Engine:
                 return " ".join(by_id)
             case ["ps", *_, last] if last.startswith("label="):
                 return " ".join(each["Id"] for each in ([self.control] if ROLE in last else self.containers))
+            case ["ps", *_, "--format={{.Image}}"]:
+                return "meshd"
             case ["ps", *_]:
                 return "running" * self.is_locked
             case ["container", "inspect", *identifiers]:
@@ -247,4 +249,4 @@ class FakeDocker(Docker):
         return CompletedProcess(arguments, 0, output.encode(), b"")
 
     async def start_helper(self, *arguments):
-        return self.engine.lock() if arguments[0] == "run" else FakeHelper(self.engine.relay)
+        return self.engine.lock() if "--network=none" in arguments else FakeHelper(self.engine.relay)

@@ -22,5 +22,7 @@ Proxies:
 
 * ``sidecar.py``, ``gateway.py`` and ``proxies.py`` supervise the proxy containers, and send them their sockets and the
   messages of ``messages.py``.
+* ``placement.py`` puts a sidecar into the proxy of its namespace, with ``packets.py`` and ``channel.py``, or into its own
+  container.
 * ``logs.py`` copies their output to files, and ``control/api/operator/scrapes.py`` relays their metrics.
 """

@@ -16,7 +16,8 @@ from meshd.config.documents.passwords import parse_password
 from meshd.config.documents.publish import REDIRECT_WWW_LABEL, parse_site
 from meshd.config.model.hosts import service_host
 from meshd.errors import ConfigError
-from meshd.features.docker.capture.messages import PROXY_PORTS, SIDECAR_USER, is_findable
+from meshd.features.docker.capture.messages import OWN_PROXY, PROXY_PORTS, is_findable
+from meshd.features.docker.capture.packets import SIDECAR_USER
 from meshd.masking import mask_output
 from meshd.protocol.messages import builds
 from meshd.protocol.messages.docker import (
@@ -48,10 +49,14 @@ EXCLUDED_OUTBOUND: Final = "traffic.sidecar.istio.io/excludeOutboundPorts"
 INTERCEPTION_MODE: Final = "sidecar.istio.io/interceptionMode"
 PORT_LABELS: Final = frozenset({PORTS, PERMISSIVE_PORTS, EXCLUDED_INBOUND, EXCLUDED_OUTBOUND})
 _SERVICE_LABELS: Final = frozenset({HOST, PASSWORD, REDIRECT_WWW_LABEL, ROLLOUT, SERVICE, NAMESPACE, SERVICE_ACCOUNT})
-KNOWN_LABELS: Final = PORT_LABELS | _SERVICE_LABELS | {INTERCEPTION_MODE, INJECT, STICKY, LONG_POLLS, ALLOW_LABEL}
+KNOWN_LABELS: Final = (
+    PORT_LABELS | _SERVICE_LABELS | {INTERCEPTION_MODE, INJECT, OWN_PROXY, STICKY, LONG_POLLS, ALLOW_LABEL}
+)
 """The labels that users set. ``meshd check`` reports similar ones."""
 ROLE: Final = "meshd.dev/role"
-"""On the containers of meshd: ``agent``, ``control``, ``cleaner``, ``sidecar`` or ``gateway``."""
+"""On the containers of meshd: ``agent``, ``control``, ``cleaner``, ``proxy``, ``sidecar`` or ``gateway``."""
+SHARED_ROLE: Final = "proxy"
+"""That of the container with the sidecars of a namespace. It ends by itself when it has none."""
 OWNER: Final = "meshd.dev/owner"
 """The label of a proxy's container that tells for what it was created."""
 AGENT_LABEL: Final = "meshd.dev/agent"
@@ -89,6 +94,7 @@ IGNORED_LABELS: Final = ("com.docker.", "org.opencontainers.", "org.label-schema
 SANDBOX_RUNTIMES: Final = ("runsc", "gvisor", "kata")
 """Parts of the names of runtimes with a network stack of their own, whose packets pass no rule of the container."""
 FORWARDING_SETTINGS: Final = ("net.ipv4.ip_forward", "net.ipv4.conf.all.forwarding", "net.ipv6.conf.all.forwarding")
+NAME_FILES: Final = {"HostsPath": "/etc/hosts", "ResolvConfPath": "/etc/resolv.conf"}
 _DNS_LABEL: Final = re.compile(r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?")
 
 Summary = Mapping[str, Any]
@@ -146,6 +152,8 @@ class Container:
     """Each connection to a network has a new ID, also if it gets the same address."""
     mounts: Mapping[str, str] = attrs.field(factory=dict)
     """The paths of the machine, by those in the container."""
+    name_files: Mapping[str, str] = attrs.field(factory=dict)
+    """The same for ``/etc/hosts`` and ``/etc/resolv.conf``."""
     volumes_from: tuple[str, ...] = ()
     starts_at_boot: bool = False
     stop_signal: str = "SIGTERM"
@@ -190,6 +198,7 @@ class Container:
             published_ipv6=tuple(_published_ports(ports, only_ipv6=True)),
             endpoints=frozenset(each.get("EndpointID", "") for each in endpoints.values()),
             mounts={each["Destination"]: each.get("Source", "") for each in plain.get("Mounts") or ()},
+            name_files={path: plain[key] for key, path in NAME_FILES.items() if plain.get(key)},
             volumes_from=tuple(host.get("VolumesFrom", ())),
             starts_at_boot=_set_fields(host.get("RestartPolicy")).get("Name", "no") != "no",
             stop_signal=config.get("StopSignal", "SIGTERM"),
@@ -229,7 +238,7 @@ class Container:
 
     @property
     def sidecar_name(self) -> str:
-        """The name of its sidecar's container."""
+        """The name of its sidecar in the kept logs, and of the container of a sidecar that has its own."""
         return f"{self.name}-sidecar"
 
     @property
@@ -332,6 +341,7 @@ class ContainerWorkload:
     udp_inbound: tuple[range, ...] = ()
     """The ports that are excluded only for UDP."""
     udp_outbound: tuple[range, ...] = ()
+    has_own_proxy: bool = False
 
     @property
     def host(self) -> str:
@@ -494,6 +504,7 @@ def workload_of(container: Container) -> ContainerWorkload:
         excluded_outbound=excluded_outbound,
         udp_inbound=udp_inbound,
         udp_outbound=udp_outbound,
+        has_own_proxy=labels.get(OWN_PROXY, "false").strip().lower() not in FALSE,
     )
     # This checks the limits. Without one of its labels, a container could escape from a policy.
     labels_at_most = {*workload.labels, BEHIND_PASSWORD} if workload.password else workload.labels

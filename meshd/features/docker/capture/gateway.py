@@ -20,9 +20,10 @@ from meshd.features.docker.capture.addresses import address_choices
 from meshd.features.docker.capture.containers import AGENT_LABEL, OWNER, Container, Summary
 from meshd.features.docker.capture.engine import DockerEngine, EngineError
 from meshd.features.docker.capture.messages import GATEWAY_PORTS, GATEWAY_TUNNEL_PORT, ContainerState, ProxyPlan
+from meshd.features.docker.capture.placement import STOP_TIMEOUT
 from meshd.features.docker.capture.proxies import ProxyContext, ProxyLink
 from meshd.features.docker.capture.settings import DockerSettings
-from meshd.features.docker.capture.sidecar import MAX_RETRY_DELAY, STOP_TIMEOUT, CapturedContainer
+from meshd.features.docker.capture.sidecar import MAX_RETRY_DELAY, CapturedContainer
 from meshd.net.address import Address, is_wildcard_host
 from meshd.net.handover import BoundSocket
 
@@ -50,7 +51,12 @@ def bind_ipv6(public_port: int, gateway_port: int) -> BoundSocket:
 
 def gateway_name(project: str | None) -> str:
     """The container of the gateway of an agent in this Compose project."""
-    return f"{project}-mesh-gateway" if project else "meshd-gateway"
+    return f"{name_prefix(project)}-gateway"
+
+
+def name_prefix(project: str | None) -> str:
+    """The beginning of the names of the containers that an agent in this Compose project creates."""
+    return f"{project}-mesh" if project else "meshd"
 
 
 def _public_network(name: str) -> str:

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from itertools import islice, takewhile
 from pathlib import Path
-from typing import Final
+from typing import BinaryIO, Final
 
 import attrs
 
@@ -226,17 +226,21 @@ class Kernel:
         Raises:
             OSError: the container has ended, or the agent lacks a right.
         """
-        with (
-            (self.processes / "thread-self/ns/net").open("rb") as original,
-            (self.processes / str(container.pid) / "ns/net").open("rb") as other,
-        ):
-            if not self.is_running(container) or os.path.sameopenfile(original.fileno(), other.fileno()):
-                raise OSError(errno.ESRCH, "the agent does not see its process, or it has no network of its own")
+        with (self.processes / "thread-self/ns/net").open("rb") as original, self.open_network(container) as other:
             self.enter_network(other.fileno())
             try:
                 yield
             finally:
                 self.enter_network(original.fileno())
+
+    @contextmanager
+    def open_network(self, container: Container) -> Iterator[BinaryIO]:
+        """The network namespace of a container. Raises as ``inside``."""
+        with (self.processes / str(container.pid) / "ns/net").open("rb") as network:
+            is_own = os.path.samestat(os.fstat(network.fileno()), (self.processes / "thread-self/ns/net").stat())
+            if is_own or not self.is_running(container):
+                raise OSError(errno.ESRCH, "the agent does not see its process, or it has no network of its own")
+            yield network
 
     def outer_interfaces(self) -> dict[str, int]:
         """The interfaces of this thread's network, with the index of their other end on the machine."""

@@ -1,7 +1,7 @@
 """The files in which the node agent keeps the output of proxies. All functions block.
 
 Each service has a directory, because its containers get new names with each release. Each line begins with the engine's
-timestamp and the proxy's container. Failed requests also go to a second file, or a busy day would displace them.
+timestamp and the proxy's name. Failed requests also go to a second file, or a busy day would displace them.
 """
 
 from __future__ import annotations
@@ -68,6 +68,28 @@ def find_last_timestamp(directory: Path, container: str) -> str:
                 if b" " not in timestamp:
                     return timestamp.decode()
     return ""
+
+
+def write_position(directory: Path, container: str, timestamp: bytes) -> None:
+    """Keep the timestamp of the last line of a container whose lines go to several directories.
+
+    Raises:
+        OSError: it cannot be written.
+    """
+    directory.mkdir(mode=0o700, exist_ok=True)
+    _position_file(directory, container).write_bytes(timestamp)
+
+
+def read_position(directory: Path, container: str) -> str:
+    """That timestamp; "" if there is none."""
+    with suppress(OSError):
+        return _position_file(directory, container).read_text(encoding="ascii", errors="replace")
+    return ""
+
+
+def _position_file(directory: Path, container: str) -> Path:
+    """``prune_files`` finds this name, too."""
+    return directory / f"{container[:12]}.log.position"
 
 
 def prune_files(root: Path, now: float) -> None:

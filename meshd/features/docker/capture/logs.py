@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import logging
 import struct
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 import attrs
 import trio
@@ -20,6 +20,7 @@ import trio
 from meshd.errors import MeshdError
 from meshd.features.docker.capture import log_files
 from meshd.features.docker.capture.engine import DockerEngine
+from meshd.features.docker.capture.messages import LOG_PREFIX
 from meshd.net.http.client import StreamingResponse
 from meshd.net.owners import run_job
 from meshd.units import KIB, MINUTES, SECONDS
@@ -39,18 +40,24 @@ RETRY_INTERVAL: Final = 2 * SECONDS
 PRUNE_INTERVAL: Final = 1 * MINUTES
 
 
+class Line(NamedTuple):
+    """A line of a container's log, without its line feed."""
+
+    timestamp: bytes
+    text: bytes
+
+
 @attrs.define(eq=False)
 class LineDecoder:
-    """Converts the frames of one container's log to lines: ``TIMESTAMP CONTAINER TEXT``."""
+    """Converts the frames of one container's log to lines."""
 
-    container: str
     _rest: bytes = b""
     _unfinished: dict[int, bytes] = attrs.Factory(dict)
     """By stream. The engine splits a line after 16 KiB, and each part has a timestamp."""
 
-    def decode(self, piece: bytes) -> Iterator[bytes]:
+    def decode(self, piece: bytes) -> Iterator[Line]:
         """Yield the lines that end in this piece."""
-        data, start, name = self._rest + piece, 0, self.container.encode()
+        data, start = self._rest + piece, 0
         while start + FRAME_HEADER.size <= len(data):
             stream, size = FRAME_HEADER.unpack_from(data, start)
             end = start + FRAME_HEADER.size + size
@@ -59,11 +66,37 @@ class LineDecoder:
             timestamp, _, text = data[end - size : end].partition(b" ")
             text = self._unfinished.pop(stream, b"") + text
             if text.endswith(b"\n") or len(text) >= MAX_LINE_SIZE:
-                yield b"%b %b %b\n" % (timestamp, name, text.removesuffix(b"\n"))
+                yield Line(timestamp, text.removesuffix(b"\n"))
             else:
                 self._unfinished[stream] = text
             start = end
         self._rest = data[start:]
+
+
+@attrs.frozen
+class LogSource:
+    """A container with proxies."""
+
+    id: str
+    name: str
+    directory: str
+    """For its lines."""
+    namespace: str = ""
+    """Set if it has the sidecars of this namespace. The lines of each then go to the directory of its service."""
+
+    def sort(self, lines: Iterable[Line]) -> dict[str, list[bytes]]:
+        """The lines as ``TIMESTAMP PROXY TEXT``, by directory."""
+        by_directory: dict[str, list[bytes]] = {}
+        for line in lines:
+            directory, proxy, text = self.directory, self.name.encode(), line.text
+            if self.namespace and (prefix := LOG_PREFIX.match(text)):
+                directory, proxy, text = (
+                    f"{prefix[1].decode()}.{self.namespace}",
+                    prefix[2] + b"-sidecar",
+                    text[prefix.end() :],
+                )
+            by_directory.setdefault(directory, []).append(b"%b %b %b\n" % (line.timestamp, proxy, text))
+        return by_directory
 
 
 def time_after(timestamp: str) -> str:
@@ -100,25 +133,37 @@ class ProxyLogs:
 
     def follow(self, identifier: str, container: str, service: str) -> None:
         """Copy the output of a container until it has ended. ``service`` is ``NAME.NAMESPACE``. Idempotent."""
-        if identifier not in self._followed:
-            self._followed.add(identifier)
-            self._nursery.start_soon(run_job, self._keep_copying, identifier, container, self.root / service)
+        self._follow(LogSource(identifier, container, service))
 
-    async def _keep_copying(self, identifier: str, container: str, directory: Path) -> None:
+    def follow_shared(self, identifier: str, container: str, namespace: str) -> None:
+        """The same for the container with the sidecars of a namespace."""
+        # No service has such a name.
+        self._follow(LogSource(identifier, container, f"_proxy.{namespace}", namespace))
+
+    def _follow(self, source: LogSource) -> None:
+        if source.id not in self._followed:
+            self._followed.add(source.id)
+            self._nursery.start_soon(run_job, self._keep_copying, source)
+
+    async def _keep_copying(self, source: LogSource) -> None:
         while True:
             # The watcher reports an engine that does not respond. With `live-restore`, the proxy outlives it.
             with suppress(MeshdError):
-                await self._copy(identifier, container, directory)
+                await self._copy(source)
             await trio.sleep(RETRY_INTERVAL)
             with suppress(MeshdError):
-                if await self.engine.inspect_running(identifier) is None:
-                    self._followed.remove(identifier)
+                if await self.engine.inspect_running(source.id) is None:
+                    self._followed.remove(source.id)
                     return
 
-    async def _copy(self, identifier: str, container: str, directory: Path) -> None:
-        timestamp = await self._use_disk(log_files.find_last_timestamp, directory, container)
-        decoder = LineDecoder(container)
-        async with self.engine.follow_log(identifier, time_after(timestamp)) as response:
+    async def _copy(self, source: LogSource) -> None:
+        directory = self.root / source.directory
+        if source.namespace:
+            timestamp = await self._use_disk(log_files.read_position, directory, source.id)
+        else:
+            timestamp = await self._use_disk(log_files.find_last_timestamp, directory, source.name)
+        decoder = LineDecoder()
+        async with self.engine.follow_log(source.id, time_after(timestamp)) as response:
             has_ended = False
             while not has_ended:
                 batch = bytearray(await response.receive())
@@ -128,13 +173,13 @@ class ProxyLogs:
                         piece = await _receive_or_end(response)
                         batch += piece
                         has_ended = not piece
-                await self._write(directory, list(decoder.decode(bytes(batch))))
+                await self._write(source, list(decoder.decode(bytes(batch))))
 
-    async def _write(self, directory: Path, lines: list[bytes]) -> None:
+    async def _write(self, source: LogSource, lines: list[Line]) -> None:
         if not lines:
             return
         try:
-            await self._use_disk(log_files.append_lines, directory, lines)
+            await self._use_disk(self._append, source, lines)
         except OSError as error:
             problem = f"the logs of proxies cannot be kept in {self.root}: {error.strerror}"
             if problem != self.problem:
@@ -142,6 +187,12 @@ class ProxyLogs:
             self.problem = problem
         else:
             self.problem = ""
+
+    def _append(self, source: LogSource, lines: list[Line]) -> None:
+        for directory, sorted_lines in source.sort(lines).items():
+            log_files.append_lines(self.root / directory, sorted_lines)
+        if source.namespace:
+            log_files.write_position(self.root / source.directory, source.id, lines[-1].timestamp)
 
     async def _keep_pruning(self) -> None:
         while True:

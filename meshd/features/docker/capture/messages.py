@@ -1,6 +1,6 @@
 """What the node agent tells the proxy of a container, and the ports that both use. Pure.
 
-The proxy gets its ``ProxyPlan`` in a variable. It then connects to the agent at an abstract Unix socket in the network
+A proxy gets its ``ProxyPlan`` in a variable, or in a ``SharedSidecar``. It then connects to the agent at an abstract Unix socket in the network
 namespace of the container. It receives its listening sockets, and then a ``ContainerState`` after each change. It
 sends its ``InboundPorts`` and ``Policies`` in one message when it is ready, and after each change.
 A proxy keeps running while its agent is upgraded, so it ignores unknown members.
@@ -8,6 +8,7 @@ A proxy keeps running while its agent is upgraded, so it ignores unknown members
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from typing import Final
 
@@ -19,13 +20,14 @@ from meshd.protocol.messages.proxy import ContainerPort
 REPLACEMENT_WAIT: Final = 15.0
 """Seconds for which calls wait for the next container of a service, as for the sidecar of a new one."""
 ADAPTERS_DIRECTORY: Final = "/etc/meshd/adapters"
+OWN_PROXY: Final = "meshd.dev/own-proxy"
+"""The label of a container whose sidecar has its own process."""
+LOG_PREFIX: Final = re.compile(rb"([a-z0-9][-a-z0-9]{0,62})/([\w.-]+) \| ")
+"""The service and the container."""
 PLAN_VARIABLE: Final = "MESHD_PROXY_PLAN"
 AGENT_SOCKET: Final = "\0meshd-agent"
 MAX_INBOUND_PORTS_SIZE: Final = 2 * 7 * 65536
 """Enough for all ports, in both parts of the message."""
-SIDECAR_USER: Final = 65523
-"""The connections of this user are not captured, so no application may have it by accident. Debian reserves this number,
-systemd leaves it unused, and it exists also in a user namespace with 65536 users, as in LXC."""
 ISTIO_USER: Final = 1337
 """The user of the gateway."""
 OUTBOUND_PORT: Final = 15001
@@ -73,6 +75,32 @@ class ProxyPlan:
     control: str = ""
     token: str = attrs.field(default="", repr=False)
     trust_bundle: str = attrs.field(default="", repr=False)
+
+
+@attrs.frozen(kw_only=True)
+class SharedSidecar:
+    """A sidecar in the proxy of its namespace (``packets.py``).
+
+    Its descriptors are the network of the application, then its ``files``, then its ``sockets``.
+    """
+
+    plan: ProxyPlan
+    container: str
+    """The name of the application's container at its start."""
+    address: str
+    """As in ``ContainerState``."""
+    owner: str
+    """As the label of a sidecar with its own container."""
+    machine_host: str = ""
+    tunnel_port: int = 0
+    files: tuple[str, ...] = ()
+    """Their paths in the application's container."""
+    sockets: tuple[tuple[str, int], ...] = ()
+
+
+def log_prefix(sidecar: SharedSidecar) -> str:
+    """The beginning of each of its lines in the output of the proxy's container. ``LOG_PREFIX`` finds it."""
+    return f"{sidecar.plan.service}/{sidecar.container} | "
 
 
 @attrs.frozen(kw_only=True)

@@ -22,6 +22,7 @@ from meshd.features.docker.capture.containers import (
     OPENED_BY_AGENT,
     OWNER,
     ROLE,
+    SHARED_ROLE,
     Bridge,
     Container,
     ContainerWorkload,
@@ -303,7 +304,7 @@ def find_repairs(state: EngineState, plan: Plan, now: float) -> Iterator[Repair]
         elif proxy["State"] == "created":
             if proxy["Created"] < now - PROXY_START_TIMEOUT:
                 yield RemoveProxy(identifier)
-        elif AGENT_LABEL in labels:
+        elif AGENT_LABEL in labels or labels.get(ROLE) == SHARED_ROLE:
             if proxy["State"] == "paused":
                 yield UnpauseProxy(identifier)
         elif owner not in alive or (member is not None and not labels[OWNER].startswith(member.run)):

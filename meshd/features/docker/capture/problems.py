@@ -27,7 +27,7 @@ from meshd.features.docker.capture.containers import (
     Container,
     ContainerWorkload,
 )
-from meshd.features.docker.capture.messages import STATS_PORT, Policies, is_findable
+from meshd.features.docker.capture.messages import OWN_PROXY, STATS_PORT, Policies, is_findable
 from meshd.features.docker.capture.plan import EngineState, Failure, Plan
 from meshd.features.docker.capture.rules import NftFeatures
 from meshd.protocol.messages.docker import (
@@ -275,7 +275,7 @@ def _value_hint(label: str, value: str) -> str:
         return "write TPROXY or REDIRECT"
     if label == LONG_POLLS:
         return long_polls_problem(value)
-    if label == STICKY and value.lower() not in {*_SWITCH_VALUES, "0", "1"}:
+    if label in {STICKY, OWN_PROXY} and value.lower() not in {*_SWITCH_VALUES, "0", "1"}:
         return 'write "true" or "false"'
     if label == ALLOW_LABEL and value.lower() not in {"true", "false"}:
         return 'write "true" or "false"'

@@ -1,8 +1,8 @@
 """Runs the proxy of one container, and serves it from the node agent.
 
-Each proxy is a container of its own, so it has no privileges and does not end with the agent. A sidecar shares the
-network of its application. The agent binds the ports of the sidecar there before it captures the connections. So the
-first connections and DNS queries wait in the kernel until the sidecar is ready.
+Proxies run in other containers than the agent, so they lack its privileges and do not end with it. The agent binds the
+ports of a sidecar in the network of its application before it captures the connections. So the first connections and
+DNS queries wait in the kernel until the sidecar is ready.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from contextlib import ExitStack, closing, suppress
 from functools import partial
 from typing import Any, Final
 from urllib.parse import quote
+from weakref import WeakValueDictionary
 
 import attrs
 import trio
@@ -42,6 +43,8 @@ LAUNCHER: Final = ("python3", "-m", "meshd.app.process.launcher")
 PROXY_PROGRAM: Final = "meshd.app.docker.program"
 CLEANER_PROGRAM: Final = "meshd.app.docker.cleaner"
 """The launcher knows these names, also in the image of another release (``--proxy-image``)."""
+SUPERVISOR_COMMAND: Final = ("python3", "-m", "meshd.features.docker.programs.supervisor")
+"""The launcher would double its memory. For the same reason as above, this name must not change."""
 TUNNEL_LABEL: Final = "meshd.dev/tunnel-port"
 ADDRESS_LABEL: Final = "meshd.dev/machine-address"
 """The address of the machine at the start of a sidecar. One with this label can take another address later."""
@@ -82,6 +85,14 @@ class ProxyContext:
     """The machine's directory with the Python filters of all proxies. No label or mount of a project changes it."""
     keep_log: Callable[[str, str, str], None] = lambda _identifier, _container, _service: None
     """``ProxyLogs.follow``."""
+    keep_shared_log: Callable[[str, str, str], None] = lambda _identifier, _container, _namespace: None
+    """``ProxyLogs.follow_shared``."""
+    name_prefix: str = "meshd"
+    """For the names of the containers that belong to this agent."""
+    note_restart: Callable[[str, str], None] = lambda _container, _reason: None
+    """The process in the proxy of a namespace has ended, and starts again."""
+    proxy_locks: WeakValueDictionary[str, trio.Lock] = attrs.field(factory=WeakValueDictionary)
+    """By the name of such a proxy, so that only one task starts it."""
     moved: Mapping[str, MachinePort] = attrs.field(factory=dict)
     """The sidecars whose labels are out of date, by ID. Docker cannot change a label."""
     note_moved: Callable[[str, MachinePort], None] = lambda _identifier, _port: None
@@ -98,27 +109,41 @@ async def create_proxy(
     Raises:
         MeshdError: the control plane or the engine refuses.
     """
-    ports = range(messages.FIRST_CONTROL_PORT, messages.FIRST_CONTROL_PORT + context.control_planes)
-    plan = attrs.evolve(await context.authorize(plan), control=",".join(f"https://127.0.0.1:{each}" for each in ports))
+    plan = await complete_plan(context, plan)
     binds = []
     if context.adapters:
         plan = attrs.evolve(plan, has_adapters=True)
         binds.append(f"{context.adapters}:{messages.ADAPTERS_DIRECTORY}:ro")
-    inherited = [f"{variable}={value}" for variable in PROXY_VARIABLES if (value := os.environ.get(variable))]
     body = {
         **settings,
         "Entrypoint": [*LAUNCHER, PROXY_PROGRAM],
-        "Env": [f"{messages.PLAN_VARIABLE}={write(plan).decode()}", *switch.as_assignments(), *inherited],
+        "Env": [f"{messages.PLAN_VARIABLE}={write(plan).decode()}", *inherited_variables()],
         "User": f"{user}:{user}",
         "Labels": {ROLE: "gateway" if plan.is_gateway else "sidecar", **settings["Labels"]},
-        "HostConfig": {
-            **settings["HostConfig"],
-            "Binds": binds,
-            "SecurityOpt": ["no-new-privileges"],
-            "Tmpfs": {"/var/lib/meshd": f"uid={user},gid={user},mode=700"},
-        },
+        "HostConfig": {**settings["HostConfig"], "Binds": binds, **confinement(user)},
     }
     return await create_container(context, name, body)
+
+
+async def complete_plan(context: ProxyContext, plan: ProxyPlan) -> ProxyPlan:
+    """Add what a proxy needs to join the mesh.
+
+    Raises:
+        MeshdError: the control plane refuses.
+    """
+    ports = range(messages.FIRST_CONTROL_PORT, messages.FIRST_CONTROL_PORT + context.control_planes)
+    return attrs.evolve(await context.authorize(plan), control=",".join(f"https://127.0.0.1:{each}" for each in ports))
+
+
+def inherited_variables() -> list[str]:
+    """The variables of the agent that each proxy gets."""
+    forward_proxy = (f"{variable}={value}" for variable in PROXY_VARIABLES if (value := os.environ.get(variable)))
+    return [*switch.as_assignments(), *forward_proxy]
+
+
+def confinement(user: int) -> dict[str, Any]:
+    """The part of ``HostConfig`` for a proxy with this user."""
+    return {"SecurityOpt": ["no-new-privileges"], "Tmpfs": {"/var/lib/meshd": f"uid={user},gid={user},mode=700"}}
 
 
 async def create_container(context: ProxyContext, name: str, settings: dict[str, Any]) -> str:

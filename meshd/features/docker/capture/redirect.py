@@ -10,7 +10,8 @@ import attrs
 
 from meshd.capture.iptables import PREFIX, REDIRECT, CaptureConfig, Rule, Rules, plan
 from meshd.features.docker.capture.containers import INTERCEPTION_MODE, ContainerWorkload
-from meshd.features.docker.capture.messages import DNS_PORT, SIDECAR_USER, STATS_PORT
+from meshd.features.docker.capture.messages import DNS_PORT, STATS_PORT
+from meshd.features.docker.capture.packets import SIDECAR_USER
 
 DOCKER_DNS: Final = "127.0.0.11"
 """The name server in all networks except the default bridge."""

@@ -15,10 +15,9 @@ import trio
 
 from meshd.children import RestartBackoff
 from meshd.errors import ConnectionLost, MeshdError
-from meshd.features.docker.capture import containers, problems, proxies
+from meshd.features.docker.capture import containers, placement, problems, proxies
 from meshd.features.docker.capture.closed_ports import ClosedPorts
 from meshd.features.docker.capture.containers import (
-    OWNER,
     Bridge,
     Container,
     ContainerWorkload,
@@ -27,7 +26,6 @@ from meshd.features.docker.capture.kernel import Iptables
 from meshd.features.docker.capture.messages import (
     PROXY_PORTS,
     REPLACEMENT_WAIT,
-    SIDECAR_USER,
     ContainerState,
     Peer,
     Policies,
@@ -36,8 +34,10 @@ from meshd.features.docker.capture.messages import (
     is_findable,
 )
 from meshd.features.docker.capture.names import NameHistory, unrelated_names
+from meshd.features.docker.capture.packets import SIDECAR_USER
 from meshd.features.docker.capture.pings import Pings, ping_destinations
-from meshd.features.docker.capture.proxies import ADDRESS_LABEL, TUNNEL_LABEL, MachinePort, ProxyContext, ProxyLink
+from meshd.features.docker.capture.placement import STOP_TIMEOUT, Application, Sidecar
+from meshd.features.docker.capture.proxies import MachinePort, ProxyContext, ProxyLink
 from meshd.features.docker.capture.redirect import CaptureStatus
 from meshd.features.docker.capture.settings import DockerSettings
 from meshd.features.docker.capture.syn_queue import Verdict
@@ -56,15 +56,12 @@ PORT_TIMEOUT: Final = 30 * SECONDS
 """An application may open other ports before its main one. A sidecar waits as long before it reports a failure."""
 START_SCAN_INTERVAL: Final = 0.1 * SECONDS
 SCAN_INTERVAL: Final = 1 * SECONDS
-STOP_TIMEOUT: Final = 3 * SECONDS
-"""How long a sidecar may need to unregister."""
 MAX_STOP_DURATION: Final = 300 * SECONDS
 """How long callers avoid a container after its stop signal, at most."""
 MAX_RETRY_DELAY: Final = 5 * SECONDS
 SIDECAR_CHECK_INTERVAL: Final = 5 * SECONDS
 SIDECAR_TIMEOUT: Final = 60 * SECONDS
 """After this time without a sidecar, its connections fail. The kernel has accepted them, so TCP has no limit."""
-ORIGINAL_SOURCE_LABEL: Final = "meshd.dev/original-source"
 HEALTH_PROBLEMS: Final = {
     "unhealthy": "its health check fails",
     "paused": PAUSED,
@@ -92,8 +89,7 @@ class CapturedContainer:
     _closed_ports: ClosedPorts = attrs.field(init=False)
     _pings: Pings = attrs.field(init=False)
     _udp_log: UdpLog = attrs.field(init=False)
-    _sidecar: str = attrs.field(default="", init=False)
-    """The ID of the sidecar's container."""
+    _sidecar: Sidecar | None = attrs.field(default=None, init=False)
     _tunnel_port: int = attrs.field(default=0, init=False)
     _is_moving: bool = attrs.field(default=False, init=False)
     """Whether its running sidecar does not know the present address of the machine yet."""
@@ -122,8 +118,8 @@ class CapturedContainer:
 
     def _note_ready(self) -> None:
         self.is_ready = True
-        if self._is_moving:
-            self.context.note_moved(self._sidecar, MachinePort(self.settings.advertise, self._tunnel_port))
+        if self._is_moving and self._sidecar is not None:
+            self._sidecar.note_moved(self._machine_port)
             self._end_move()
         self.on_change()
 
@@ -185,12 +181,18 @@ class CapturedContainer:
 
     @property
     def _overdue_problem(self) -> str:
-        return f"its sidecar is not ready: see `docker logs {self.container.sidecar_name}`"
+        name = self.container.sidecar_name
+        if placement.shares_proxy(self.context, self.workload):
+            name = placement.shared_proxy_name(self.context, self.workload.namespace)
+        return f"its sidecar is not ready: see `docker logs {name}`"
 
-    def _owner(self, machine_address: str) -> str:
-        """The label by which an agent recognizes the sidecar of this run."""
-        tunnel = "tunnel" if self.settings.tunnel_machine else ""
-        return " ".join(filter(None, (self.container.run, machine_address, tunnel, f"user={SIDECAR_USER}")))
+    @property
+    def _application(self) -> Application:
+        return Application(self.container, self.workload, uses_tunnel=self.settings.tunnel_machine)
+
+    @property
+    def _machine_port(self) -> MachinePort:
+        return MachinePort(self.settings.advertise, self._tunnel_port)
 
     async def capture(self, container: Container, iptables: Iptables, *, is_retry: bool = False) -> None:
         """Redirect all connections of the container to the ports of its sidecar. A second call replaces the rules.
@@ -241,16 +243,14 @@ class CapturedContainer:
     async def adopt_or_bind(self) -> None:
         """Find its running sidecar, or bind the ports for a new one. A sidecar that does not fit the rules is removed."""
         self._end_move()
-        for summary in await self.context.engine.list_containers(OWNER):
-            labels = summary["Labels"]
-            host = labels.get(ADDRESS_LABEL, self.settings.advertise)
-            fits_rules = labels[OWNER] == self._owner(host) and ORIGINAL_SOURCE_LABEL in labels
-            if fits_rules and summary["State"] in {"running", "paused"}:
-                self._move_from(self.context.moved.get(summary["Id"], MachinePort(host, int(labels[TUNNEL_LABEL]))))
-                self._sidecar, self.is_ready = summary["Id"], True
-                return
-            if labels[OWNER].startswith(self.container.run):
-                await self.context.engine.remove(summary["Id"])
+        if (
+            running := await placement.find_sidecar(self.context, self._application, self.settings.advertise)
+        ) is not None:
+            self._sidecar, self.is_ready = running.sidecar, True
+            self._link.sockets, self._tunnel_port = running.sockets, running.machine.port
+            if running.machine.host != self.settings.advertise:
+                await self._move(running.sidecar)
+            return
         sockets = await trio.to_thread.run_sync(proxies.bind_sidecar_ports, self.context.kernel, self.container)
         self._link.sockets = sockets
         sockets += self._bind_machine_port()
@@ -260,11 +260,17 @@ class CapturedContainer:
         self._tunnel_port = sockets[0].address.port if sockets else 0
         return sockets
 
-    def _move_from(self, present: MachinePort) -> None:
+    async def _move(self, sidecar: Sidecar) -> None:
         """A running sidecar gets the new address of the machine, so that no connection ends."""
-        self._tunnel_port = present.port
-        if present.host != self.settings.advertise:
+        kept = [each for each in self._link.sockets if each.address.port in PROXY_PORTS]
+        for each in self._link.sockets:
+            if each not in kept:
+                each.sock.close()
+        if kept:
+            self._link.sockets = kept + self._bind_machine_port()
+        else:
             self._link.added_sockets, self._is_moving = self._bind_machine_port(), True
+        await sidecar.move(self._machine_port, self._link.sockets)
 
     def _end_move(self) -> None:
         for each in self._link.added_sockets:
@@ -274,11 +280,17 @@ class CapturedContainer:
     def close(self) -> None:
         """Close the agent's copies of the sidecar's sockets."""
         self._end_move()
+        self._forget_sidecar()
         self._pings.close()
         self._udp_log.close()
         for each in self._link.sockets:
             each.sock.close()
         self._link.sockets = ()
+
+    def _forget_sidecar(self) -> None:
+        if self._sidecar is not None:
+            self._sidecar.close()
+        self._sidecar = None
 
     def end(self) -> None:
         """Let the sidecar leave the mesh."""
@@ -294,12 +306,12 @@ class CapturedContainer:
                 if not await self._start_link(nursery):
                     nursery.cancel_scope.cancel()
                     return
-                keeper_scope = trio.CancelScope()
-                nursery.start_soon(self._keep_sidecar, keeper_scope)
                 nursery.start_soon(self._watch_start)
                 nursery.start_soon(self._wait_exit)
-                await self._ended.wait()
-                keeper_scope.cancel()
+                async with trio.open_nursery() as sidecar_nursery:
+                    sidecar_nursery.start_soon(self._keep_sidecar)
+                    await self._ended.wait()
+                    sidecar_nursery.cancel_scope.cancel()
                 await self._remove_sidecar()
                 nursery.cancel_scope.cancel()
         finally:
@@ -341,43 +353,41 @@ class CapturedContainer:
         return False
 
     async def _remove_sidecar(self) -> None:
-        if self._sidecar:
+        if self._sidecar is not None:
             with suppress(MeshdError):
                 with trio.move_on_after(STOP_TIMEOUT):
-                    await proxies.wait_exit(self.context.engine, self._sidecar)
-                await self.context.engine.remove(self._sidecar)
+                    await self._sidecar.wait_exit()
+                await self._sidecar.remove()
 
-    async def _keep_sidecar(self, scope: trio.CancelScope) -> None:
+    async def _keep_sidecar(self) -> None:
         backoff = RestartBackoff()
-        with scope:
-            while True:
-                started = trio.current_time()
-                try:
-                    await self._run_sidecar()
-                except (MeshdError, OSError) as error:
-                    # A sidecar may outlive the engine's process, and the watcher reports an engine that does not respond.
-                    if not (self._sidecar and isinstance(error, ConnectionLost)):
-                        self.problem = f"it has no sidecar, so its connections wait: {error}"
-                self.on_change()
-                await trio.sleep(min(backoff.record_exit(trio.current_time() - started), MAX_RETRY_DELAY))
+        while True:
+            started = trio.current_time()
+            try:
+                await self._run_sidecar()
+            except (MeshdError, OSError) as error:
+                # A sidecar may outlive the engine's process, and the watcher reports an engine that does not respond.
+                if not (self._sidecar is not None and isinstance(error, ConnectionLost)):
+                    self.problem = f"it has no sidecar, so its connections wait: {error}"
+            self.on_change()
+            await trio.sleep(min(backoff.record_exit(trio.current_time() - started), MAX_RETRY_DELAY))
 
     async def _run_sidecar(self) -> None:
-        engine = self.context.engine
-        # The engine may have restarted with `live-restore`, and the sidecar may still run.
-        if self._sidecar and await engine.inspect_running(self._sidecar) is None:
-            self._sidecar = ""
-        if not self._sidecar and not self._link.sockets:
+        if self._sidecar is not None and not await self._sidecar.is_running():
+            self._forget_sidecar()
+        if self._sidecar is None and not self._link.sockets:
             await self.adopt_or_bind()
             self.on_change()
-        if not self._sidecar:
-            await self._start_sidecar()
-        self.context.keep_log(self._sidecar, self.container.sidecar_name, self.workload.qualified_name)
+        sidecar = self._sidecar or await self._start_sidecar()
+        sidecar.keep_log()
         self.problem = ""
         self.on_change()
-        code = await proxies.wait_exit(engine, self._sidecar)
-        self.problem = f"its sidecar exited with code {code}, and is restarting"
+        ending = await sidecar.wait_exit()
+        # A sidecar can notice the end of its container before the agent does.
+        if self.context.kernel.is_running(self.container):
+            self.problem = f"its sidecar {ending}, and is restarting"
 
-    async def _start_sidecar(self) -> None:
+    async def _start_sidecar(self) -> Sidecar:
         workload = self.workload
         plan = ProxyPlan(
             hostname=self.container.name,
@@ -387,22 +397,12 @@ class CapturedContainer:
             labels=containers.registered_labels(self.container, workload, self.settings.machine),
             sites=workload.sites,
         )
-        # An engine that stops sends its signal to all containers at once. The sidecar ends after its application.
-        stop_timeout = self.container.stop_timeout + STOP_TIMEOUT
-        settings = {
-            "StopTimeout": -1 if math.isinf(stop_timeout) else int(stop_timeout),
-            "Labels": {
-                OWNER: self._owner(self.settings.advertise),
-                ADDRESS_LABEL: self.settings.advertise,
-                TUNNEL_LABEL: str(self._tunnel_port),
-                ORIGINAL_SOURCE_LABEL: "true",
-            },
-            "HostConfig": {"NetworkMode": f"container:{self.container.id}"},
-        }
-        self._sidecar = await proxies.create_proxy(
-            self.context, self.container.sidecar_name, plan, settings, SIDECAR_USER
+        sidecar = await placement.create_sidecar(
+            self.context, self._application, plan, self._machine_port, self._link.sockets
         )
-        await self.context.engine.request("POST", f"/containers/{self._sidecar}/start")
+        self._sidecar = sidecar
+        await sidecar.start()
+        return sidecar
 
     async def _watch_start(self) -> None:
         with trio.move_on_after(START_PERIOD):

@@ -37,6 +37,7 @@ from meshd.features.docker.capture.containers import (
     COMPOSE_PROJECT,
     INJECT,
     ROLE,
+    SHARED_ROLE,
     Container,
     Summary,
     name_of,
@@ -45,7 +46,7 @@ from meshd.features.docker.capture.containers import (
 from meshd.features.docker.capture.engine import refusal_of
 from meshd.features.docker.capture.exits import ExitHistory, record_event
 from meshd.features.docker.capture.firewall import Firewall
-from meshd.features.docker.capture.gateway import DockerGateway, gateway_name, remove_gateway
+from meshd.features.docker.capture.gateway import DockerGateway, gateway_name, name_prefix, remove_gateway
 from meshd.features.docker.capture.kernel import Kernel
 from meshd.features.docker.capture.lookups import LookupGate
 from meshd.features.docker.capture.names import NameHistory
@@ -57,7 +58,7 @@ from meshd.features.docker.capture.rules import Hold
 from meshd.features.docker.capture.settings import DockerSettings
 from meshd.features.docker.capture.sidecar import SCAN_INTERVAL, CapturedContainer
 from meshd.features.docker.capture.statuses import Observation, find_statuses
-from meshd.net.owners import Contained, Owner, run_job, run_owned
+from meshd.net.owners import BUG_TTL, Contained, Owner, run_job, run_owned
 from meshd.net.timers import next_tick
 from meshd.protocol.messages.docker import (
     MAX_PROBLEM_LENGTH,
@@ -123,6 +124,8 @@ class EngineWatcher:
     _captured: dict[str, CapturedContainer] = attrs.field(factory=dict, init=False)
     _failures: dict[str, Failure] = attrs.field(factory=dict, init=False)
     _exits: dict[str, ExitHistory] = attrs.field(factory=dict, init=False)
+    _restarts: dict[str, tuple[float, str]] = attrs.field(factory=dict, init=False)
+    """When and why the process of a namespace's proxy has last ended, by the name of its container."""
     _repairs: frozenset[Repair] = attrs.field(factory=frozenset, init=False)
     """Those that the last full pass has found."""
     _changed_ids: set[str] = attrs.field(factory=set, init=False)
@@ -143,6 +146,9 @@ class EngineWatcher:
 
     def __attrs_post_init__(self) -> None:
         name = gateway_name(self.project)
+        self.context = attrs.evolve(
+            self.context, name_prefix=name_prefix(self.project), note_restart=self._note_restart
+        )
         self._state, self._plan = EngineState(project=self.project), Plan(history=self.history)
         self._firewall = Firewall(rules.chain_of(self.project), self.wall_clock, self._kernel)
         self._lookups = LookupGate(self._kernel)
@@ -257,9 +263,13 @@ class EngineWatcher:
             self._captured[identifier].note_signal(attributes.get("signal", ""))
         if event["Type"] == "container" and self._state.is_candidate(attributes):
             self._record_exit(identifier, event)
-        if attributes.get(ROLE) != "sidecar":
+        if attributes.get(ROLE) not in {"sidecar", SHARED_ROLE}:
             self._changed_ids.add(identifier)
             self._wake.set()
+
+    def _note_restart(self, proxy: str, reason: str) -> None:
+        self._restarts[proxy] = trio.current_time(), reason
+        self._update_report()
 
     def _record_exit(self, identifier: str, event: Summary) -> None:
         history = self._exits.pop(identifier, ExitHistory())
@@ -600,6 +610,9 @@ class EngineWatcher:
 
     def _find_limits(self) -> Iterator[str]:
         yield from self._plan_warnings
+        for proxy, (time, reason) in self._restarts.items():
+            if trio.current_time() < time + BUG_TTL:
+                yield f"{proxy}: its process {reason}, and was restarted: see `docker logs {proxy}`"
         yield from (each.text for each in self._notes if each.is_warning)
         for summary in self._plan.undecided:
             yield f"{name_of(summary)}: new containers in its networks wait until it has started: remove it if it hangs"

@@ -116,6 +116,7 @@ class DockerAgent:
                 image_name="" if container is None or self.docker.image else container.image_name,
                 adapters=self.docker.adapters_source({} if container is None else container.mounts),
                 keep_log=logs.follow,
+                keep_shared_log=logs.follow_shared,
                 moved=self._load_moved(),
                 note_moved=self._note_moved,
             )

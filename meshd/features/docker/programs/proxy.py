@@ -1,14 +1,15 @@
-"""The proxy in a container that the node agent has created: a sidecar, or the gateway.
+"""A sidecar or the gateway that the node agent has started, alone in its process or in that of ``shared.py``.
 
 It has no privileges, and no access to the Docker engine. It continues while the agent restarts.
 """
 
 from __future__ import annotations
 
+import errno
 import os
 import socket
 import sys
-from contextlib import AbstractContextManager, closing, suppress
+from contextlib import AbstractContextManager, ExitStack, closing, suppress
 from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -42,6 +43,7 @@ from meshd.features.docker.programs.visitors import GatewayNetwork
 from meshd.net import clock_jumps
 from meshd.net.address import Address
 from meshd.net.handover import BoundSocket, Channel, receive_sockets
+from meshd.net.namespace import open_socket
 from meshd.net.network import SocketNetwork
 from meshd.net.owners import run_job
 from meshd.protocol.messages.problems import HARMLESS_FAULTS
@@ -54,6 +56,9 @@ from meshd.proxy.config import CompiledSnapshot
 from meshd.units import MIB, SECONDS
 
 STATE: Final = Path("/var/lib/meshd/proxy")
+STATE_FILE: Final = "container.json"
+LEAVE_TIMEOUT: Final = 10 * SECONDS
+"""Without an agent, nobody else limits this, and the control plane cannot be reached."""
 RECONNECT_INTERVAL: Final = 0.2 * SECONDS
 EXPIRY_CHECK_INTERVAL: Final = 5 * SECONDS
 REPORT_INTERVAL: Final = 5 * SECONDS
@@ -70,21 +75,59 @@ ACCESS_FILTERS: Final = (
 )
 
 
+@attrs.frozen
+class SharedStart:
+    """What a supervisor keeps for a sidecar. With this and its saved files, it starts again without the agent."""
+
+    address: str
+    """As in ``ContainerState``."""
+    sockets: tuple[BoundSocket, ...]
+
+
 @attrs.define(eq=False)
 class ContainerProxy:
     """The proxy, as a ``Program``."""
 
     plan: ProxyPlan
+    directory: Path = STATE
+    shared: SharedStart | None = None
     _proxy: Proxy[Role] | None = attrs.field(default=None, init=False)
     """None until the agent has sent the sockets."""
     _channel: Channel | None = attrs.field(default=None, init=False)
+    """None without an agent."""
+    _state_data: bytes = attrs.field(default=b"", init=False)
+    """The last message with a state."""
 
     async def run(self, deps: ProcessDependencies) -> None:
+        try:
+            state, sockets = await self._begin()
+            if state is not None and not state.has_ended:
+                await self._run_proxy(state, sockets, deps)
+        finally:
+            self._disconnect()
+
+    async def _begin(self) -> tuple[ContainerState | None, tuple[BoundSocket, ...]]:
+        """The first state and the listening sockets."""
+        if self.shared is None:
+            self._channel, sockets = await _connect("")
+            return await self._receive_state(), sockets
+        if saved := _load_state(self.directory):
+            self._state_data = saved
+            return _read_state(saved), self.shared.sockets
+        while (state := await self._receive_state()) is None:
+            self._disconnect()
+            try:
+                self._channel, copies = await _connect(self.shared.address)
+            except ConnectionLost:
+                break
+            for each in copies:
+                each.sock.close()
+        return state, self.shared.sockets
+
+    async def _run_proxy(
+        self, state: ContainerState, sockets: tuple[BoundSocket, ...], deps: ProcessDependencies
+    ) -> None:
         assert isinstance(deps.network, SocketNetwork)
-        channel, sockets = await _connect("")
-        state = await _receive_state(channel)
-        if state is None or state.has_ended:
-            return
         deps.resources.receive(() if self.plan.is_gateway else sockets)
         # The first connections and DNS queries wait in the kernel.
         opening = trio.Event()
@@ -94,15 +137,18 @@ class ContainerProxy:
             network = ContainerNetwork(deps.network, network_nursery, self._current_config, tunnels)
             network.adopt(state)
             used = GatewayNetwork(network, deps.resources, sockets) if self.plan.is_gateway else network
-            with _open_proxy(self.plan, state, attrs.evolve(deps, network=used)) as proxy:
+            with _open_proxy(self.plan, state, self.directory, attrs.evolve(deps, network=used)) as proxy:
                 self._proxy = proxy
-                network_nursery.start_soon(run_job, _open_when_serving, proxy, opening)
-                await self._serve(proxy, channel, state, network)
+                network_nursery.start_soon(run_job, self._open_when_serving, proxy, opening)
+                await self._serve(proxy, state, network)
             network_nursery.cancel_scope.cancel()
 
-    async def _serve(
-        self, proxy: Proxy[Role], channel: Channel, state: ContainerState, network: ContainerNetwork
-    ) -> None:
+    async def _open_when_serving(self, proxy: Proxy[Role], opening: trio.Event) -> None:
+        await proxy.parts.status.accepts_traffic.wait()
+        opening.set()
+        self._save_state()
+
+    async def _serve(self, proxy: Proxy[Role], state: ContainerState, network: ContainerNetwork) -> None:
         """Run the proxy until it stops, or until the container has ended."""
         # The first registration must already have the container's ports.
         self._adopt(state, network, proxy)
@@ -114,10 +160,11 @@ class ContainerProxy:
 
             proxy_nursery.start_soon(serve)
             proxy_nursery.start_soon(run_job, _check_certificate, proxy)
-            await self._follow(channel, state, network, proxy)
+            await self._follow(state, network, proxy)
             # The last requests may explain why the application has ended, and leaving can take until the agent kills us.
             await proxy.flush_access_log()
-            await proxy.leave()
+            with trio.move_on_after(LEAVE_TIMEOUT):
+                await proxy.leave()
             proxy_nursery.cancel_scope.cancel()
 
     async def drain(self) -> None:
@@ -130,16 +177,14 @@ class ContainerProxy:
     def reload(self) -> None:
         """The control plane sends all changes without a request."""
 
-    async def _follow(
-        self, channel: Channel, state: ContainerState, network: ContainerNetwork, proxy: Proxy[Role]
-    ) -> None:
+    async def _follow(self, state: ContainerState, network: ContainerNetwork, proxy: Proxy[Role]) -> None:
         """Apply each further state of the container, until it has ended."""
-        network.nursery.start_soon(run_job, self._report, proxy, channel)
+        network.nursery.start_soon(run_job, self._report, proxy, self._channel)
         while True:
-            while (received := await _receive_state(channel)) is None:
-                channel.close()
+            while (received := await self._receive_state()) is None:
+                self._disconnect()
                 try:
-                    channel, sockets = await _connect(state.address)
+                    self._channel, sockets = await _connect(state.address)
                 except ConnectionLost:
                     return
                 for each in sockets:
@@ -152,11 +197,35 @@ class ContainerProxy:
                     else:
                         proxy.parts.deps.resources.receive([each])
                         network.add_tunnel(each.address)
-                network.nursery.start_soon(run_job, self._report, proxy, channel)
+                network.nursery.start_soon(run_job, self._report, proxy, self._channel)
             state = received
             if state.has_ended:
                 return
             self._adopt(state, network, proxy)
+            if proxy.parts.status.accepts_traffic.is_set():
+                self._save_state()
+
+    async def _receive_state(self) -> ContainerState | None:
+        """None without an agent."""
+        with suppress(ConnectionLost):
+            if self._channel is not None and (message := await self._channel.receive()) is not None:
+                self._state_data = message.data
+                return _read_state(message.data)
+        return None
+
+    def _disconnect(self) -> None:
+        if self._channel is not None:
+            self._channel.close()
+        self._channel = None
+
+    def _save_state(self) -> None:
+        """The directory is in memory, so this needs no thread."""
+        if self.shared is not None:
+            # Without the file, the next process asks the agent for a new sidecar.
+            with suppress(OSError):
+                draft = self.directory / f"{STATE_FILE}.new"
+                draft.write_bytes(self._state_data)
+                draft.replace(self.directory / STATE_FILE)
 
     def _adopt(self, state: ContainerState, network: ContainerNetwork, proxy: Proxy[Role]) -> None:
         engine = proxy.parts.engine
@@ -175,13 +244,12 @@ class ContainerProxy:
     def _current_config(self) -> CompiledSnapshot | None:
         return None if self._proxy is None else self._proxy.parts.engine.config
 
-    async def _report(self, proxy: Proxy[Role], channel: Channel) -> None:
-        """Send the messages to one agent, until the next one has connected."""
-        self._channel = channel
+    async def _report(self, proxy: Proxy[Role], channel: Channel | None) -> None:
+        """Send the messages to one agent, until it has disconnected."""
         sent = None
         await proxy.parts.status.accepts_traffic.wait()
         with suppress(ConnectionLost, trio.ClosedResourceError):
-            while self._channel is channel:
+            while channel is not None and self._channel is channel:
                 config = self._current_config()
                 message = (
                     b"%b %b" % (inbound_ports(config.snapshot).encode(), policies_of(config.snapshot).encode())
@@ -191,11 +259,6 @@ class ContainerProxy:
                 if message != sent:
                     await channel.send(sent := message)
                 await trio.sleep(REPORT_INTERVAL)
-
-
-async def _open_when_serving(proxy: Proxy[Role], opening: trio.Event) -> None:
-    await proxy.parts.status.accepts_traffic.wait()
-    opening.set()
 
 
 async def _check_certificate(proxy: Proxy[Role]) -> None:
@@ -265,36 +328,50 @@ async def _connect(container_address: str) -> _AgentConnection:
         ConnectionLost: the container has lost ``container_address``, so it has ended while no agent was running.
     """
     while not container_address or _has_address(container_address):
-        sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)  # type: ignore[attr-defined, unused-ignore]
-        is_connected = sock.connect_ex(messages.AGENT_SOCKET) == 0
-        channel = Channel(sock, max_size=MAX_STATE_SIZE)
-        if is_connected and channel.peer_user == 0:
-            with suppress(ConnectionLost):
-                return _AgentConnection(channel, await receive_sockets(channel))
-        channel.close()
+        with ExitStack() as failure, suppress(ConnectionLost, OSError):
+            sock = failure.enter_context(open_socket(socket.AF_UNIX, socket.SOCK_STREAM))
+            channel = failure.enter_context(closing(Channel(sock, max_size=MAX_STATE_SIZE)))
+            if sock.connect_ex(messages.AGENT_SOCKET) == 0 and channel.peer_user == 0:
+                connection = _AgentConnection(channel, await receive_sockets(channel))
+                failure.pop_all()
+                return connection
         await trio.sleep(RECONNECT_INTERVAL)
     raise ConnectionLost("the container has ended")
 
 
 def _has_address(address: str) -> bool:
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
-    with closing(socket.socket(family, socket.SOCK_DGRAM)) as probe, suppress(OSError):
-        probe.bind((address, 0))
-        return True
-    return False
+    try:
+        with open_socket(family, socket.SOCK_DGRAM) as probe:
+            probe.bind((address, 0))
+    except OSError as error:
+        # A lack of files says nothing about the container.
+        return error.errno not in (errno.EADDRNOTAVAIL, errno.ENETDOWN)
+    return True
 
 
-async def _receive_state(channel: Channel) -> ContainerState | None:
-    with suppress(ConnectionLost):
-        if (message := await channel.receive()) is not None:
-            return read(ContainerState, message.data, limit=MAX_STATE_SIZE, lenient=True)
-    return None
+def _read_state(data: bytes) -> ContainerState:
+    return read(ContainerState, data, limit=MAX_STATE_SIZE, lenient=True)
+
+
+def _load_state(directory: Path) -> bytes:
+    """The last state that an earlier process has got; b"" if this is the first start.
+
+    Raises:
+        StartError: that process has ended before the sidecar was ready, and may have used its join token.
+    """
+    if not directory.exists():
+        return b""
+    try:
+        return (directory / STATE_FILE).read_bytes()
+    except OSError as error:
+        raise StartError("its process has ended during its start") from error
 
 
 def _open_proxy(
-    plan: ProxyPlan, state: ContainerState, deps: ProcessDependencies
+    plan: ProxyPlan, state: ContainerState, directory: Path, deps: ProcessDependencies
 ) -> AbstractContextManager[Proxy[Role]]:
-    settings, create_role = _gateway(plan) if plan.is_gateway else _sidecar(plan, state)
+    settings, create_role = _gateway(plan, directory) if plan.is_gateway else _sidecar(plan, state, directory)
     return open_proxy(settings, attrs.evolve(deps, hostname=plan.hostname), create_role, relays_metrics=True)
 
 
@@ -302,14 +379,14 @@ def _workload(plan: ProxyPlan) -> Workload:
     return Workload(plan.namespace, plan.service_account, plan.service, plan.labels)
 
 
-def _sidecar(plan: ProxyPlan, state: ContainerState) -> tuple[ProxySettings, CreateRole[Role]]:
+def _sidecar(plan: ProxyPlan, state: ContainerState, directory: Path) -> tuple[ProxySettings, CreateRole[Role]]:
     def fixed(host: str, port: int) -> ListenAddress:
         return ListenAddress(Address(host, port), explicit=True)
 
     settings = SidecarSettings(
         control=ControlAccess(plan.control, plan.token, plan.trust_bundle),
         workload=_workload(plan),
-        state=STATE,
+        state=directory,
         captured=True,
         tunnel=bool(plan.tunnel_host),
         tunnel_control_host=plan.tunnel_host,
@@ -325,14 +402,14 @@ def _sidecar(plan: ProxyPlan, state: ContainerState) -> tuple[ProxySettings, Cre
     return settings, partial(SidecarRole, settings, follows_interception=False)
 
 
-def _gateway(plan: ProxyPlan) -> tuple[ProxySettings, CreateRole[Role]]:
+def _gateway(plan: ProxyPlan, directory: Path) -> tuple[ProxySettings, CreateRole[Role]]:
     # A sidecar does not load this module.
     from meshd.app.proxy.gateway import GatewayRole
 
     settings = GatewaySettings(
         control=ControlAccess(plan.control, plan.token, plan.trust_bundle),
         workload=_workload(plan),
-        state=STATE,
+        state=directory,
         limits=LIMITS,
         adapters=Path(messages.ADAPTERS_DIRECTORY) if plan.has_adapters else None,
         ports=tuple(PortMap(port, Address("", inner)) for port, inner in messages.GATEWAY_PORTS.items()),

@@ -184,7 +184,7 @@ class Compose:
             await self._run_stop_hooks(replica)
         await self.docker.run("stop", replica.id, timeout=replica.container.stop_timeout + QUERY_TIMEOUT)
         with suppress(DockerError):
-            # The next container may get the same name, so this one must have left the mesh.
+            # The next container may get the same name, so a sidecar with its own container must have left the mesh.
             await self.docker.run("wait", replica.container.sidecar_name, timeout=EXIT_TIMEOUT)
         await self.docker.run("rm", replica.id)
         for mount in replica.mounts:
@@ -193,11 +193,10 @@ class Compose:
 
     async def drain(self, replica: Replica, seconds: float) -> None:
         """Wait until a container that gets no new calls has finished the others."""
-        command = script_command("drain", str(seconds))
         # A container without a sidecar has no requests.
         with suppress(DockerError):
-            sidecar = replica.container.sidecar_name
-            if active := int(await self.docker.run("exec", sidecar, *command, timeout=seconds + QUERY_TIMEOUT)):
+            command = await self.docker.command_beside(replica.name, *script_command("drain", str(seconds)))
+            if active := int(await self.docker.run(*command, timeout=seconds + QUERY_TIMEOUT)):
                 calls = format_count(active, "call")
                 print_message(f"warning: {replica.name} still has {calls} after --drain-timeout")
 

@@ -17,6 +17,7 @@ import trio
 
 from meshd.cli.child_output import relay_to
 from meshd.errors import UNREACHABLE, MeshdError, StartError, describe_os_error
+from meshd.features.docker.capture.containers import ROLE
 from meshd.features.rollouts.deploy.project import Replica
 from meshd.units import MIB, SECONDS
 
@@ -24,6 +25,13 @@ QUERY_TIMEOUT: Final = 120 * SECONDS
 EXIT_TIMEOUT: Final = 10 * SECONDS
 MAX_LINE_SIZE: Final = 64 * MIB
 """As for other responses of the control plane."""
+HELPER_FLAGS: Final = (
+    *("--rm", "--init", "--pull=never", "--cap-drop=ALL", "--read-only", "--no-healthcheck"),
+    *("--tmpfs=/var/lib/meshd", "--log-driver=none"),
+)
+"""For the short-lived containers of this command."""
+APPLICATION_USER: Final = "65532"
+"""The connections of the sidecar's own user are not captured."""
 
 
 class DockerError(MeshdError):
@@ -125,6 +133,22 @@ class Docker:
             return await self.list_containers(label)
         replicas = sorted(map(Replica.of, json.loads(text)), key=lambda each: each.created)
         return [each for each in replicas if not each.container.is_one_off]
+
+    async def command_beside(self, container: str, program: str, *arguments: str) -> tuple[str, ...]:
+        """Return the arguments that run a program of meshd's image in the network of a container.
+
+        The application's image may have no programs, and its sidecar may run outside of that network.
+        """
+        images = await self.run("ps", "--filter", f"label={ROLE}", "--format={{.Image}}")
+        if not images:
+            raise DockerError("no container of the mesh is running")
+        flags = (
+            *HELPER_FLAGS,
+            f"--network=container:{container}",
+            f"--user={APPLICATION_USER}",
+            f"--entrypoint={program}",
+        )
+        return "run", *flags, images.split()[0], *arguments
 
     async def start_helper(self, *arguments: str) -> Helper:
         """The caller closes it."""

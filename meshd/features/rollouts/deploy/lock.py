@@ -14,7 +14,7 @@ import trio
 
 from meshd.cli.output import print_message
 from meshd.errors import MeshdError
-from meshd.features.rollouts.deploy.docker import Docker, DockerError, Helper
+from meshd.features.rollouts.deploy.docker import HELPER_FLAGS, Docker, DockerError, Helper
 from meshd.units import SECONDS
 from meshd.unknown import Unknown, UnknownResult
 
@@ -24,10 +24,7 @@ RETRY_INTERVAL: Final = 3 * SECONDS
 MAX_IDLE_CHECKS: Final = 5
 """A container that has not started after so many checks belongs to a command that was killed."""
 ECHO: Final = f'while line=$(timeout {LEASE_TIME:g} head -n 1) && [ -n "$line" ]; do echo "$line"; done'
-RUN_FLAGS: Final = (
-    *("--interactive", "--rm", "--init", "--network=none", "--cap-drop=ALL", "--read-only", "--no-healthcheck"),
-    *("--tmpfs=/var/lib/meshd", "--log-driver=none", "--entrypoint=sh"),
-)
+RUN_FLAGS: Final = (*HELPER_FLAGS, "--interactive", "--network=none", "--entrypoint=sh")
 
 
 @asynccontextmanager

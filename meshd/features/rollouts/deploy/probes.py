@@ -23,9 +23,8 @@ from meshd.features.rollouts.deploy.docker import Docker, DockerError
 from meshd.features.rollouts.deploy.project import Replica
 from meshd.units import SECONDS
 
-APPLICATION_USER: Final = "65532"
-"""The connections of the sidecar's own user are not captured."""
 REPORT_INTERVAL: Final = 10 * SECONDS
+RETRY_DELAY: Final = 1 * SECONDS
 STICKY_VISITORS: Final = 1000
 """With sticky sessions, each visitor reaches only one version."""
 
@@ -44,7 +43,7 @@ class Probe(NamedTuple):
 
 
 def script_command(*arguments: str) -> tuple[str, ...]:
-    """Return the command that runs ``script.py`` in the container of a proxy."""
+    """Return the command that runs ``script.py`` in meshd's image."""
     source = files("meshd.features.rollouts.deploy").joinpath("script.py").read_text(encoding="utf-8")
     return "python3", "-I", "-c", source, *arguments
 
@@ -81,18 +80,19 @@ class Prober:
 
     async def run(self, replica: Replica, paths: Sequence[str]) -> None:
         """Send requests to the service of a ready container, until cancelled."""
-        sidecar = replica.container.sidecar_name
         listening: frozenset[int] = frozenset()
         for table in ("tcp", "tcp6"):
             with suppress(DockerError):
-                text = await self.docker.run("exec", sidecar, "cat", f"/proc/net/{table}")
+                text = await self.docker.run(
+                    *await self.docker.command_beside(replica.name, "cat", f"/proc/net/{table}")
+                )
                 listening |= parse_listening_ports(text.splitlines())
         workload = workload_of(replica.container)
         by_proxy: dict[str, list[Probe]] = {}
         visitors = STICKY_VISITORS if is_sticky(replica.container.labels) else 1
         for path in paths:
             probe = plan_probe(path, workload, listening)._replace(visitors=visitors)
-            by_proxy.setdefault(self.gateway if probe.tls_port else sidecar, []).append(probe)
+            by_proxy.setdefault(self.gateway if probe.tls_port else replica.name, []).append(probe)
         # The tasks report their own errors, and try again.
         async with trio.open_nursery() as nursery:
             for proxy, probes in by_proxy.items():
@@ -108,9 +108,9 @@ class Prober:
                 printed.add(problem)
 
         while True:
-            helper = await self.docker.start_helper("exec", "-i", f"--user={APPLICATION_USER}", proxy, *command)
             try:
-                async with aclosing(helper):
+                verb, *arguments = await self.docker.command_beside(proxy, *command)
+                async with aclosing(await self.docker.start_helper(verb, "--interactive", *arguments)) as helper:
                     while True:
                         await trio.sleep(REPORT_INTERVAL)
                         for url, result in json.loads(await helper.exchange(b"")).items():
@@ -118,3 +118,4 @@ class Prober:
                             warn(f"no probe of {url} has succeeded ({result}): {hint}")
             except (DockerError, json.JSONDecodeError) as error:
                 warn(f"{proxy} cannot send probes: {error}")
+                await trio.sleep(RETRY_DELAY)

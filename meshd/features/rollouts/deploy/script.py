@@ -1,6 +1,6 @@
-"""The script that runs in the container of a proxy, to send probes or to wait for its last requests.
+"""The script that runs in the network of a container, to send probes or to wait for its last requests.
 
-A sidecar keeps its image when meshd is upgraded. So the command passes this file as text, and it imports nothing of meshd.
+The image may have another release than the command. So the command passes this file as text, and it imports nothing of meshd.
 """
 
 # ruff: noqa: TID251 - a script without Trio
@@ -54,7 +54,7 @@ def drain(seconds: float, port: int = ADMIN_PORT) -> int:
 def connect(probe: dict[str, Any]) -> socket.socket:
     """Use HTTPS if the gateway has a certificate for the host, because HTTP then only redirects."""
     if probe["tls_port"]:
-        # The peer is the gateway in this container, and its certificate may be a private one.
+        # The peer is the gateway in this network, and its certificate may be a private one.
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE

@@ -20,7 +20,8 @@ from meshd.features.docker.capture.containers import HOST, OWNER, PORTS, ROLE, S
 from meshd.features.docker.capture.engine import EngineError
 from meshd.features.docker.capture.gateway import DockerGateway, remove_gateway
 from meshd.features.docker.capture.kernel import Kernel
-from meshd.features.docker.capture.messages import ProxyPlan
+from meshd.features.docker.capture.messages import OWN_PROXY, ProxyPlan
+from meshd.features.docker.capture.placement import ORIGINAL_SOURCE_LABEL
 from meshd.features.docker.capture.proxies import (
     ADDRESS_LABEL,
     TUNNEL_LABEL,
@@ -31,7 +32,7 @@ from meshd.features.docker.capture.proxies import (
 )
 from meshd.features.docker.capture.redirect import container_rules
 from meshd.features.docker.capture.settings import DockerSettings
-from meshd.features.docker.capture.sidecar import ORIGINAL_SOURCE_LABEL, SIDECAR_TIMEOUT, CapturedContainer
+from meshd.features.docker.capture.sidecar import SIDECAR_TIMEOUT, CapturedContainer
 from meshd.features.docker.capture.syn_queue import Verdict
 from meshd.net.address import Address
 from meshd.net.handover import BoundSocket
@@ -145,7 +146,7 @@ async def test_without_a_sidecar_the_output_has_the_reason_and_connections_end(o
 async def test_a_proxy_has_no_privileges_and_replaces_only_another_proxy(autojump_clock, monkeypatch, labels):
     monkeypatch.setenv("HTTPS_PROXY", "squid:3128")
     engine = AsyncMock(inspect=AsyncMock(return_value=container("taken", labels)))
-    db = container("db", LABELLED | {SERVICE_ACCOUNT: "account", "version": "1"})
+    db = container("db", LABELLED | {SERVICE_ACCOUNT: "account", "version": "1", OWN_PROXY: "true"})
     captured = CapturedContainer(
         db, workload_of(db), attrs.evolve(CONTEXT, engine=engine), DockerSettings(), lambda: None
     )

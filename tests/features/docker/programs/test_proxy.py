@@ -14,10 +14,9 @@ from tests.support.fakes.process import memory_dependencies
 PLAN = ProxyPlan(hostname="db", namespace="shop", service="db", service_account="db", control="https://127.0.0.1:1")
 
 
-async def test_the_control_plane_relays_the_metrics_of_a_proxy(tmp_path, monkeypatch):
-    monkeypatch.setattr(program, "STATE", tmp_path / "proxy")
+async def test_the_control_plane_relays_the_metrics_of_a_proxy(tmp_path):
     plan = attrs.evolve(PLAN, is_gateway=True, token="token")
-    with program._open_proxy(plan, ContainerState(), memory_dependencies()) as proxy:
+    with program._open_proxy(plan, ContainerState(), tmp_path / "proxy", memory_dependencies()) as proxy:
         assert proxy.parts.status.diagnostics.metrics_address == RELAY
 
 

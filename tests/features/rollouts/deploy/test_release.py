@@ -229,8 +229,10 @@ async def test_the_order_of_a_removal(autojump_clock, capsys):
         dependency = {COMPOSE_DEPENDENCIES: f"web:service_started:{restart}"}
         engine.containers.append(inspected(f"shop-{name}-1", "app", labels=labels | dependency))
     await release(engine)
-    changes = [f"{each[0]} {each[-1]}" for each in engine.commands if each[0] in {"exec", "stop", "rm", "restart"}]
-    assert changes == ["exec 30", "exec $HOME", "stop shop-web-1@1", "rm shop-web-1@1", "restart shop-a-1@1"]
+    changes = [
+        f"{each[0]} {each[-1]}" for each in engine.commands if each[0] in {"run", "exec", "stop", "rm", "restart"}
+    ]
+    assert changes == ["run 30", "exec $HOME", "stop shop-web-1@1", "rm shop-web-1@1", "restart shop-a-1@1"]
     (warning,) = (each for each in capsys.readouterr().err.splitlines() if "warning" in each)
     assert "shop-c-1" in warning
 
