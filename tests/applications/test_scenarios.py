@@ -12,7 +12,7 @@ from tests.support.system.paths import DOCS
 def reports_of(scenario, engine, *, with_mesh):
     with started_project(engine, scenario.name, with_mesh=with_mesh) as project:
         scenario.play(project)
-        assert bool(engine.run("docker ps --quiet --filter name=-sidecar")) == with_mesh
+        assert bool(engine.run("docker ps --quiet --filter label=meshd.dev/role=proxy")) == with_mesh
         return project.reports
 
 

@@ -23,6 +23,7 @@ SERVER = "rm -f /event; httpd -p 8080; until [ -f /event ]; do sleep 1; done; "
 FIELDS = {
     "crash": {"restart": "always"},
     "oom-kill": {"command": ["sh", "-c", f"{SERVER} exec tail /dev/zero"], "mem_limit": "16m", "memswap_limit": "16m"},
+    "killed-sidecar": {"labels": {"sidecar.istio.io/inject": "true", "meshd.dev/own-proxy": "true"}},
     "reboot": {"restart": "always"},
     "never-ready": {"healthcheck": {"test": "echo no database; false", "interval": "5s", "retries": 2}},
 }

@@ -57,7 +57,7 @@ def test_the_first_call_waits_for_the_whole_mesh(engine):
 def test_the_database_keeps_its_address_and_sees_no_local_caller(engine):
     engine.until(f"echo 'select inet_client_addr()' | {PSQL}", r"^(172|192)\.")
     # The service ratings has no network in common with it.
-    log = "docker logs store-ratings-1-sidecar 2>&1"
+    log = "docker logs store-mesh-proxy-store 2>&1 | grep ^ratings/"
     engine.until(f"echo x | docker compose exec -T ratings nc db 5432 || true; {log}", "no Docker network in common")
 
 
@@ -241,4 +241,4 @@ def test_two_machines_form_one_mesh(engine):
         assert engine.attempt("curl --max-time 20 http://10.200.0.2:15100/").returncode in {52, 56}
         engine.run(f"{MESHD} cert ban --node web-2")
         engine.until(f"! {MESHD} status | grep ratings.*web-2")
-        second.until("docker logs store-ratings-1-sidecar 2>&1", "node web-2 is banned")
+        second.until("docker logs store-mesh-proxy-store 2>&1", "node web-2 is banned")

@@ -79,7 +79,7 @@ def deploy(engine, text, services, visitors=VISITORS):
 
 def tags(engine):
     names = engine.run("docker ps --filter label=com.docker.compose.project=shop --format '{{.Names}}'").split()
-    containers = sorted(name for name in names if not name.endswith("-sidecar"))
+    containers = sorted(names)
     return [engine.run(f"docker exec {name} sh -c 'echo $TAG'").strip() for name in containers]
 
 
