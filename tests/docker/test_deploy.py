@@ -99,11 +99,11 @@ def run_in(engine, project, commands, code=0):
 
 
 def images_of(engine, project):
-    """Those of the service's containers. Nothing else may be left besides their sidecars."""
+    """Those of the service's containers. Nothing else may be left."""
     listing = f"docker ps --all --filter name={project}-web --filter name=deploy --format '{{{{.Image}}}}'"
     images = engine.run(listing).split()
     applications = [each for each in images if each.startswith("web:")]
-    assert len(images) == 2 * len(applications), engine.run("docker ps --all")
+    assert images == applications, engine.run("docker ps --all")
     return applications
 
 

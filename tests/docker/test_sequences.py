@@ -28,6 +28,8 @@ pytestmark = [pytest.mark.slow, pytest.mark.skipif(bool(REASON), reason=REASON)]
 ROUND_SIZE = 10
 TIMED_OUT = 124
 AGENT = "store-mesh-agent-1"
+PROXY = "store-mesh-proxy-store"
+OWN_PROXY = "meshd.dev/own-proxy=true"
 LABEL = "sidecar.istio.io/inject=true"
 CHECK = "docker exec store-mesh-1 meshd check"
 # A killed sidecar cannot leave the mesh. `meshd check` reports it as silent, with this remedy.
@@ -45,7 +47,7 @@ REMOVE_EXTRA = "docker rm --force extra"
 COMMANDS = (
     f"{REMOVE_EXTRA}; docker run --detach {EXTRA} {SERVER}",
     f"{REMOVE_EXTRA}; docker run --detach --restart always {EXTRA} {SERVER}; docker exec extra kill 1 || true",
-    f"{REMOVE_EXTRA}; docker create {EXTRA} {SERVER}; docker start extra",
+    f"{REMOVE_EXTRA}; docker create --label {OWN_PROXY} {EXTRA} {SERVER}; docker start extra",
     f"docker run --rm --label {LABEL} --network $network busybox:local true",
     "docker run --rm --network $network busybox:local true",
     "docker stop $container",
@@ -93,6 +95,9 @@ COMMANDS = (
     "docker compose restart --no-deps mesh",
     "docker kill store-mesh-1",
     "docker rm --force $(docker ps --quiet --filter label=meshd.dev/role=sidecar | sed -n 1p)",
+    f"docker rm --force {PROXY}",
+    f"docker pause {PROXY}; docker restart $container",
+    f"kill -9 $(docker top {PROXY} -o pid,args | awk '/programs.shared/ {{print $1}}')",
     "docker kill store-mesh-gateway",
     # The reloads of firewalls.
     "iptables -t mangle --flush; iptables --flush DOCKER-USER || true; docker restart $container",
@@ -119,7 +124,7 @@ MESH_WORKS = f"""
         docker exec $web timeout 10 wget -qO- http://${{address%% *}}:8080/
     done
     curl --silent --show-error --fail --max-time 10 --header 'Host: web.localhost' http://127.0.0.1/
-    test $(docker ps --quiet --filter label=meshd.dev/role=sidecar | wc -l) = $(wc -w <<<$labelled)
+    test $(docker ps --quiet --filter label=meshd.dev/role=sidecar | wc -l) = $(docker ps --quiet --filter label={OWN_PROXY} | wc -l)
 """
 
 

@@ -98,6 +98,19 @@ def test_a_sidecar_has_the_address_and_the_names_of_its_container(engine):
     assert "failed" in engine.run(call("shop", "outside.example", 5))
 
 
+def test_a_call_inside_the_process_sends_no_packet(engine):
+    def sent_packets(url):
+        count = "docker exec store-db-1 cat /sys/class/net/eth0/statistics/tx_packets"
+        engine.until(call("db", url), "^shop$")
+        before, after = engine.run(
+            f"{count}; for _ in $(seq 20); do {call('db', url)}; done >/dev/null; {count}"
+        ).split()
+        return int(after) - int(before)
+
+    # A check of the path may come between.
+    assert max(sent_packets("shop"), sent_packets(address_of(engine, "shop", "back"))) < 20
+
+
 def test_containers_that_docker_keeps_apart_cannot_call_each_other(engine):
     engine.until(call("shop", "db"), "^db$")
     for caller, url in (("client", "db.store"), ("client", address_of(engine, "db", "back")), ("apart", "shop.store")):

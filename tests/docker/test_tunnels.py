@@ -39,7 +39,7 @@ networks:
 """
 MESHD = "docker compose exec -T mesh meshd"
 UP = "docker compose up --detach --wait mesh"
-SIDECARS = "docker ps --quiet --filter label=meshd.dev/role=sidecar | sort"
+SIDECARS = "docker ps --quiet --filter label=meshd.dev/role=proxy | sort"
 ONLY_OUTGOING = """
     nft -f - <<'END'
 table inet home {

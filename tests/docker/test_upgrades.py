@@ -69,10 +69,10 @@ def test_an_upgrade_interrupts_no_call_between_services_and_can_be_undone(tmp_pa
         assert_runs(engine, mesh_1=new, mesh_agent_1=new, mesh_gateway=new, shop_1_sidecar=old, client_1_sidecar=old)
         assert set(engine.run(CALLS).removeprefix(before).split()) == {"shop"}
         engine.run("docker restart store-shop-1")
-        assert_runs(engine, shop_1_sidecar=new, client_1_sidecar=old)
+        assert_runs(engine, mesh_proxy_store=new, client_1_sidecar=old)
 
         switch(engine, earlier)
-        assert_runs(engine, mesh_1=old, mesh_agent_1=old, mesh_gateway=old)
+        assert_runs(engine, mesh_1=old, mesh_agent_1=old, mesh_gateway=old, shop_1_sidecar=old)
         assert engine.run(f"{MESHD} ca show --pem") == root
         assert set(engine.run("docker logs store-intruder-1 2>/dev/null").split()) == {"failed"}
 
@@ -115,7 +115,7 @@ def test_a_canary_release_continues_through_an_upgrade_and_a_rollback(tmp_path):
 
             # A new sidecar starts no release.
             engine.run("docker restart store-v1-1 store-v3-1; docker compose up --detach --force-recreate v2")
-            assert_versions(engine, v1_1_sidecar=__version__, v2_1_sidecar=__version__, v3_1_sidecar=__version__)
+            assert_versions(engine, mesh_proxy_shop=__version__)
             wait_mesh(__version__)
             engine.until(f"{MESHD} rollout status reviews --namespace shop", f"v3 gets {PERCENT}%")
             check("instance-stopped")
@@ -169,5 +169,5 @@ def test_the_new_command_finishes_the_deployments_that_the_old_one_has_begun(tmp
             done = engine.attempt(f"cd {name}; {deploy} --probe / 2>&1", timeout=400)
             assert (done.returncode, verdict in done.stdout) == (code, True), done.stdout
             containers = engine.run(f"docker ps --all --filter name={name}- --format '{{{{.Names}}}}' | sort")
-            assert re.fullmatch(rf"({name}-web-\d+)\n\1-sidecar\n", containers)
+            assert re.fullmatch(rf"({name}-web-\d+)\n(\1-sidecar\n)?", containers)
             assert engine.run(f"curl --silent --max-time 60 http://{name}.localhost/") == f"{version}\n"

@@ -15,8 +15,9 @@ from __future__ import annotations
 import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import attrs
 import trio
@@ -32,6 +33,7 @@ from meshd.features.docker.capture.messages import (
     ContainerState,
     Peer,
 )
+from meshd.features.docker.programs.connections import ENDED, PeerConnections
 from meshd.features.docker.programs.names import (
     ContainerNames,
     container_addresses,
@@ -53,6 +55,9 @@ from meshd.proxy.dns.records import Names
 from meshd.proxy.upstream.instances import DirectAddress, Instance, InstanceDestination, OutsideDestination
 from meshd.units import SECONDS
 
+if TYPE_CHECKING:
+    from meshd.features.docker.programs.local import LocalCalls
+
 PEER_TIMEOUT: Final = 15 * SECONDS
 """How long a connection waits for the sidecar of a new container."""
 NEW_PORT_TIMEOUT: Final = 2 * SECONDS
@@ -62,9 +67,6 @@ POLL_INTERVAL: Final = 0.02 * SECONDS
 HELLO_TIMEOUT: Final = 5 * SECONDS
 MAX_WAITING_CONNECTIONS: Final = 1024
 """For each listening socket. Further connections wait in the kernel."""
-LAST_RESPONSE_TIMEOUT: Final = 1 * SECONDS
-"""How long the sidecar of a replaced container can still send the last responses of its application."""
-ENDED: Final = "its container has ended"
 _SERVER_NAME: Final = re.compile(r"outbound_\.([0-9]{1,5})_\.")
 """Source: Istio's ``outbound_.PORT_.SUBSET_.HOST``."""
 
@@ -109,48 +111,6 @@ class PeerIndex:
         if peer.is_stopping and any(each.ports and each.addresses and not each.is_stopping for each in others):
             raise ConnectionLost("its container is stopping")
         return Address(peer.addresses[0], TUNNEL_PORT if peer.tunnel_port else port)
-
-
-@attrs.define(eq=False)
-class PeerConnections:
-    """The connections to one container. Its network disappears without a reset, so requests would wait without end."""
-
-    _open: list[SocketConnection] = attrs.field(factory=list)
-    _connecting: set[trio.CancelScope] = attrs.field(factory=set)
-    _prune_at: int = 0
-
-    async def connect(self, network: SocketNetwork, address: Address) -> SocketConnection:
-        """Connect, and remember the connection."""
-        with trio.CancelScope() as scope:
-            self._connecting.add(scope)
-            try:
-                connection = await network.connect(address)
-            finally:
-                self._connecting.remove(scope)
-            self.add(connection)
-            return connection
-        raise ConnectionLost(ENDED)
-
-    def add(self, connection: SocketConnection) -> None:
-        """Remember a connection."""
-        if len(self._open) >= self._prune_at:
-            self._open = [each for each in self._open if not each.is_closed]
-            self._prune_at = 2 * len(self._open)
-        self._open.append(connection)
-
-    async def abort_later(self) -> None:
-        """End all connections after ``LAST_RESPONSE_TIMEOUT``."""
-        for scope in self._connecting:
-            scope.cancel()
-        await trio.sleep(LAST_RESPONSE_TIMEOUT)
-        self.abort()
-
-    def abort(self) -> None:
-        """End all connections."""
-        for scope in self._connecting:
-            scope.cancel()
-        for connection in self._open:
-            connection.abort(ConnectionLost(ENDED))
 
 
 class PreparingListener:
@@ -209,6 +169,8 @@ class ContainerNetwork:
     nursery: trio.Nursery
     current_config: Callable[[], CompiledSnapshot | None]
     tunnels: tuple[Address, ...] = ()
+    local_calls: LocalCalls | None = None
+    """None for a proxy that has its own process."""
     _inbound: PreparingListener | None = attrs.field(default=None, init=False)
     _tunnel_listeners: dict[Address, SocketListener[SocketConnection]] = attrs.field(factory=dict, init=False)
     _state: ContainerState = attrs.field(factory=ContainerState, init=False)
@@ -234,6 +196,8 @@ class ContainerNetwork:
         if state.peers != self._state.peers:
             self._renew_tcp_pool()
         self._state, self._peers = state, PeerIndex.of(state.peers)
+        if self.local_calls is not None:
+            self.local_calls.adopt(state.peers)
         self._close_former_ports()
         self._instances.clear()
         self._addresses_by_service.clear()
@@ -344,20 +308,23 @@ class ContainerNetwork:
         if isinstance(address, DirectAddress):
             if (peer := self._peers.by_address.get(address.host)) is None:
                 raise ConnectionLost(ENDED)
-            return await self._connections.setdefault(peer.run, PeerConnections()).connect(self.network, address)
+            return await self._connect_peer(peer, address)
         # Only the connections to the application have a source.
         if not source and (peer := self._peers.find_endpoint(address)) is not None:
             if self._replacements.is_paused(peer, trio.current_time()):
                 raise ConnectionLost("its container is being replaced")
-            route = self._peers.route(peer, address.port)
-            return await self._connections.setdefault(peer.run, PeerConnections()).connect(self.network, route)
+            return await self._connect_peer(peer, self._peers.route(peer, address.port))
         if address.port == GATEWAY_TUNNEL_PORT and (host := dict(self._state.gateway_hosts).get(address.host)):
             return await self.network.connect(Address(host, address.port))
         if not source and self._find_replaced(address.host) is not None:
             raise ConnectionLost(ENDED)
         if not source and (passed := self._passed_through.get(address.host)) is not None:
-            return await passed.connect(self.network, address)
+            return await passed.connect(self.network.connect, address)
         return await self.network.connect(address, source=source)
+
+    async def _connect_peer(self, peer: Peer, route: Address) -> SocketConnection:
+        dial = self.network.connect if self.local_calls is None else partial(self.local_calls.connect, peer)
+        return await self._connections.setdefault(peer.run, PeerConnections()).connect(dial, route)
 
     def listen(self, address: Address, *, backlog: int = 1024) -> Listener:
         listener = self.network.listen(address, backlog=backlog)

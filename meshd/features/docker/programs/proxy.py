@@ -9,10 +9,11 @@ import errno
 import os
 import socket
 import sys
+from collections.abc import Callable
 from contextlib import AbstractContextManager, ExitStack, closing, suppress
 from functools import partial
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import attrs
 import trio
@@ -55,6 +56,9 @@ from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.config import CompiledSnapshot
 from meshd.units import MIB, SECONDS
 
+if TYPE_CHECKING:
+    from meshd.features.docker.programs.local import LocalCalls
+
 STATE: Final = Path("/var/lib/meshd/proxy")
 STATE_FILE: Final = "container.json"
 LEAVE_TIMEOUT: Final = 10 * SECONDS
@@ -77,11 +81,12 @@ ACCESS_FILTERS: Final = (
 
 @attrs.frozen
 class SharedStart:
-    """What a supervisor keeps for a sidecar. With this and its saved files, it starts again without the agent."""
+    """What a sidecar gets from a process that it shares. With this and its saved files, it needs no agent to start."""
 
     address: str
     """As in ``ContainerState``."""
     sockets: tuple[BoundSocket, ...]
+    create_local_calls: Callable[[trio.Nursery], LocalCalls]
 
 
 @attrs.define(eq=False)
@@ -134,7 +139,8 @@ class ContainerProxy:
         deps.resources.opening = opening
         async with trio.open_nursery() as network_nursery:
             tunnels = tuple(each.address for each in sockets if _is_tunnel(each.address))
-            network = ContainerNetwork(deps.network, network_nursery, self._current_config, tunnels)
+            local_calls = None if self.shared is None else self.shared.create_local_calls(network_nursery)
+            network = ContainerNetwork(deps.network, network_nursery, self._current_config, tunnels, local_calls)
             network.adopt(state)
             used = GatewayNetwork(network, deps.resources, sockets) if self.plan.is_gateway else network
             with _open_proxy(self.plan, state, self.directory, attrs.evolve(deps, network=used)) as proxy:

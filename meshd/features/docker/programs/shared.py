@@ -7,6 +7,7 @@ import os
 import shutil
 import socket
 import sys
+from collections.abc import Mapping
 from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
@@ -24,11 +25,14 @@ from meshd.features.docker.capture import messages
 from meshd.features.docker.capture.channel import PacketChannel, read_sidecar, take_sockets
 from meshd.features.docker.capture.messages import SharedSidecar
 from meshd.features.docker.capture.packets import Kind, Packet
+from meshd.features.docker.programs.local import LocalCalls
 from meshd.features.docker.programs.namespace import ContainerNamespace, SocketSupply
 from meshd.features.docker.programs.proxy import STATE, ContainerProxy, SharedStart
 from meshd.net.dns.lookup import look_up
 from meshd.net.dns.resolver import SystemResolver
 from meshd.net.handover import BoundSocket
+from meshd.net.namespace import Namespace
+from meshd.net.network import SocketNetwork
 from meshd.net.owners import Contained, Owner, run_owned
 from meshd.telemetry.logs.writer import SharedSink, open_sink
 
@@ -50,7 +54,8 @@ class SharedProxy:
     _supply: SocketSupply
     _state: Path = STATE
     _running: dict[str, _Running] = attrs.field(factory=dict, init=False)
-    """By ``Container.run``."""
+    _namespaces: dict[str, Namespace] = attrs.field(factory=dict, init=False)
+    """Both by ``Container.run``."""
 
     async def run(self, deps: ProcessDependencies) -> None:
         group, output = SidecarGroup(deps, relief=RELIEF), SharedSink(open_sink("-"))
@@ -81,10 +86,12 @@ class SharedProxy:
             with running.scope:
                 for each in former:
                     await each.ended.wait()
-                run = partial(_run_sidecar, sidecar, sockets, state)
-                failure = await group.run(sidecar.container, run, _output_of(sidecar, output), namespace=namespace)
+                self._namespaces[packet.run] = namespace
+                run = partial(_run_sidecar, sidecar, sockets, state, self._namespaces)
+                failure = await group.run(sidecar.plan.service, run, _output_of(sidecar, output), namespace=namespace)
             shutil.rmtree(state, ignore_errors=True)
         finally:
+            self._namespaces.pop(packet.run, None)
             namespace.close()
             for bound in sockets:
                 bound.sock.close()
@@ -106,11 +113,19 @@ class SharedProxy:
 
 
 async def _run_sidecar(
-    sidecar: SharedSidecar, sockets: list[BoundSocket], state: Path, deps: ProcessDependencies
+    sidecar: SharedSidecar,
+    sockets: list[BoundSocket],
+    state: Path,
+    namespaces: Mapping[str, Namespace],
+    deps: ProcessDependencies,
 ) -> None:
+    assert isinstance(deps.network, SocketNetwork)
+    assert deps.local_ports is not None
+    start = SharedStart(
+        sidecar.address, tuple(sockets), partial(LocalCalls, deps.network, deps.local_ports, namespaces)
+    )
     resolver = SystemResolver(query=partial(look_up, deps.network))
-    proxy = ContainerProxy(sidecar.plan, state, SharedStart(sidecar.address, tuple(sockets)))
-    await proxy.run(attrs.evolve(deps, resolver=resolver))
+    await ContainerProxy(sidecar.plan, state, start).run(attrs.evolve(deps, resolver=resolver))
 
 
 def _output_of(sidecar: SharedSidecar, output: SharedSink) -> SidecarOutput:

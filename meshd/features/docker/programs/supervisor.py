@@ -122,6 +122,11 @@ class Supervisor:
                     key.data()
         if self._child is not None:
             self._child.end()
+        for sock in list(self._agents):
+            self._disconnect(sock)
+        for each in self._sidecars.values():
+            each.close()
+        self._selector.close()
 
     def _find_deadline(self) -> float:
         if not self._sidecars:

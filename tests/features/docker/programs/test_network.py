@@ -26,9 +26,9 @@ from meshd.features.docker.capture.messages import (
     Peer,
     find_sole_replaced,
 )
+from meshd.features.docker.programs.connections import LAST_RESPONSE_TIMEOUT
 from meshd.features.docker.programs.names import has_destination, registered_address
 from meshd.features.docker.programs.network import (
-    LAST_RESPONSE_TIMEOUT,
     NEW_PORT_TIMEOUT,
     PEER_TIMEOUT,
     ContainerNetwork,

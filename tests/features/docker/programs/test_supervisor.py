@@ -37,7 +37,7 @@ from meshd.errors import StartError
 from meshd.features.docker.programs import shared
 from meshd.net.namespace import NAMESPACE, open_socket
 
-async def serve(sidecar, sockets, _state, _deps):
+async def serve(sidecar, sockets, _state, _namespaces, _deps):
     listener = trio.socket.from_stdlib_socket(sockets[0].sock.dup())
     with listener:
         while True:
@@ -78,7 +78,7 @@ class Engine:
 
     def __init__(self):
         self.containers, self.bodies, self.threads, self.requests = {}, [], [], []
-        self.stop, self._stop_signals = socket.socketpair()
+        self.stop, self.stop_signals = socket.socketpair()
         self.agent_user = os.geteuid()
 
     async def request(self, _method, path, body=None):
@@ -99,11 +99,11 @@ class Engine:
         def create_sockets(_network, arguments, count):
             return [socket.socket(*arguments).detach() for _ in range(count)]
 
-        with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as listener, self._stop_signals:
+        with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as listener:
             listener.bind(packets.SUPERVISOR_SOCKET)
             listener.listen()
             command = (sys.executable, "-c", CHILD)
-            supervisor.Supervisor(listener, create_sockets, command, self.agent_user).run(self._stop_signals)
+            supervisor.Supervisor(listener, create_sockets, command, self.agent_user).run(self.stop_signals)
 
     async def inspect_running(self, name):
         return self.containers.get(name)
@@ -123,6 +123,7 @@ def context(monkeypatch):
         if engine.threads and engine.threads[0].is_alive():
             engine.stop.send(b".")
             engine.threads[0].join()
+    engine.stop_signals.close()
 
 
 def application(name, labels=None, **fields):
