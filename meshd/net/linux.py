@@ -250,6 +250,13 @@ def awaits_accept(client: Address, server: Address) -> bool:
     return len(message) >= _INODE.size and message[1] == _ESTABLISHED and _INODE.unpack_from(message)[0] == 0
 
 
+def has_connection(server: Address, client: Address) -> bool:
+    """Whether a connection has arrived at a server in this network. False may mean that it is unknown."""
+    message = describe_socket(server, client)
+    # Without such a connection, the kernel describes the listener.
+    return len(message) >= _OWNER.size and 1 << _OWNER.unpack_from(message)[0] != LISTENING
+
+
 def mark_forwarded(sock: socket.socket) -> None:
     """Show ``find_owner`` that a socket carries the data of others.
 

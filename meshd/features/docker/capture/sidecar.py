@@ -188,7 +188,7 @@ class CapturedContainer:
 
     @property
     def _application(self) -> Application:
-        return Application(self.container, self.workload, uses_tunnel=self.settings.tunnel_machine)
+        return Application(self.container, self.workload, uses_tunnel=bool(self.settings.tunnel_machine))
 
     @property
     def _machine_port(self) -> MachinePort:

@@ -8,7 +8,7 @@ repeats this while it has connections in memory, and ends them when the path is 
 from __future__ import annotations
 
 import errno
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing
 from typing import Final
 
@@ -19,8 +19,9 @@ from meshd.errors import ConnectionLost
 from meshd.features.docker.capture.messages import INBOUND_PORT, PROXY_PORTS, STATS_PORT, TUNNEL_PORT, Peer
 from meshd.features.docker.programs.connections import PeerConnections
 from meshd.net.address import Address
+from meshd.net.linux import has_connection
 from meshd.net.local.listeners import LocalPorts
-from meshd.net.namespace import Namespace
+from meshd.net.namespace import Namespace, using_namespace
 from meshd.net.network import SocketNetwork
 from meshd.net.owners import run_job_in
 from meshd.net.tcp import SocketConnection
@@ -61,6 +62,7 @@ class LocalCalls:
     _namespaces: Mapping[str, Namespace]
     """Those of all sidecars of the process, by ``Peer.run``."""
     _nursery: trio.Nursery
+    _has_connection: Callable[[Address, Address], bool] = has_connection
     _paths: dict[tuple[str, str], _Path] = attrs.field(factory=dict, init=False)
     """By the run and the address of a peer."""
 
@@ -77,28 +79,31 @@ class LocalCalls:
         if namespace is not None and destination is not None:
             await trio.lowlevel.checkpoint_if_cancelled()
             key = peer.run, route.host
-            if (path := self._paths.get(key) or await self._find_path(key)) is not None:
+            if (path := self._paths.get(key) or await self._find_path(key, namespace)) is not None:
                 connection = self._ports.connect(namespace, _INBOUND, source=path.source, destination=destination)
                 if connection is not None:
                     path.connections.add(connection)
                     return connection
         return await self._network.connect(route)
 
-    async def _find_path(self, key: tuple[str, str]) -> _Path | None:
+    async def _find_path(self, key: tuple[str, str], namespace: Namespace) -> _Path | None:
         """Where packets are dropped, this waits as the connection itself would."""
         try:
-            source = await self._probe(key[1])
+            probe = await self._probe(key[1])
         except ConnectionLost:
             return None
+        # Root in a container can pose as the agent, and name any address for a peer.
+        with closing(probe), using_namespace(namespace):
+            if not self._has_connection(probe.peer, probe.local):
+                return None
         if key not in self._paths:
-            path = self._paths[key] = _Path(source)
+            path = self._paths[key] = _Path(probe.local.host)
             self._nursery.start_soon(run_job_in, path.checks, self._keep_checking, key, path)
         return self._paths[key]
 
-    async def _probe(self, host: str) -> str:
-        """Return the own address. The agent has bound this port, and no application sees it."""
-        with closing(await self._network.connect(Address(host, STATS_PORT))) as probe:
-            return probe.local.host
+    async def _probe(self, host: str) -> SocketConnection:
+        """The agent has bound this port, and no application sees it."""
+        return await self._network.connect(Address(host, STATS_PORT))
 
     async def _keep_checking(self, key: tuple[str, str], path: _Path) -> None:
         while True:
@@ -111,7 +116,8 @@ class LocalCalls:
     async def _still_works(self, host: str, path: _Path) -> bool:
         with trio.move_on_after(CHECK_TIMEOUT):
             try:
-                return await self._probe(host) == path.source
+                with closing(await self._probe(host)) as probe:
+                    return probe.local.host == path.source
             except ConnectionLost as error:
                 return getattr(error.__cause__, "errno", None) in _OVERLOADED
         return False

@@ -12,6 +12,7 @@ from meshd.errors import ConnectionLost
 from meshd.features.docker.capture.messages import STATS_PORT, TUNNEL_PORT, InboundPorts, Peer
 from meshd.features.docker.programs.local import CHECK_INTERVAL, CHECK_TIMEOUT, LocalCalls, find_destination
 from meshd.net.address import Address
+from meshd.net.namespace import NAMESPACE
 
 DB = Peer(run="db", service="db", addresses=("10.1.0.2",), own_address="10.2.0.2", service_ports=(5432,))
 ROUTE, TUNNEL = Address("10.1.0.2", 5432), Address("10.1.0.2", TUNNEL_PORT)
@@ -21,6 +22,7 @@ ROUTE, TUNNEL = Address("10.1.0.2", 5432), Address("10.1.0.2", TUNNEL_PORT)
 class Connection:
     way: str
     local: Address
+    peer: Address | None = None
     is_closed: bool = False
 
     def close(self, _error=None):
@@ -43,7 +45,10 @@ class Machine:
             await trio.sleep_forever()
         if self.fault:
             raise ConnectionLost("no") from OSError(self.fault, "")
-        return Connection("kernel", Address(self.source, 1))
+        return Connection("kernel", Address(self.source, 1), address)
+
+    def has_connection(self, server, _client):
+        return (NAMESPACE.get(), server.host) == ("memory", ROUTE.host)
 
     def connect_in_memory(self, namespace, _listener, *, source, destination):
         return Connection(f"{namespace} {destination}", Address(source, 1))
@@ -55,9 +60,9 @@ def machine():
 
 
 @pytest.fixture
-async def calls(machine, nursery, autojump_clock):
+async def calls(machine, nursery):
     ports = type("Ports", (), {"connect": staticmethod(machine.connect_in_memory)})
-    return LocalCalls(machine, ports, {"db": "memory"}, nursery)
+    return LocalCalls(machine, ports, {"db": "memory"}, nursery, machine.has_connection)
 
 
 @pytest.mark.parametrize(
@@ -75,7 +80,7 @@ def test_only_captured_ports_lead_to_the_sidecar(fields, route, expected):
     assert find_destination(attrs.evolve(DB, **fields), route) == expected
 
 
-async def test_one_probe_serves_many_calls_and_an_idle_path_is_not_checked(calls, machine):
+async def test_one_probe_serves_many_calls_and_an_idle_path_is_not_checked(autojump_clock, calls, machine):
     connections = [await calls.connect(DB, ROUTE) for _ in range(3)]
     assert {(each.way, each.local.host) for each in connections} == {("memory 10.1.0.2:5432", machine.source)}
     assert (await calls.connect(attrs.evolve(DB, run="elsewhere"), ROUTE)).way == "kernel"
@@ -85,8 +90,12 @@ async def test_one_probe_serves_many_calls_and_an_idle_path_is_not_checked(calls
     assert machine.probes == 1
 
 
+async def test_a_probe_must_arrive_at_the_callee_itself(calls):
+    assert (await calls.connect(DB, Address("127.0.0.1", 5432))).way == "kernel"
+
+
 @pytest.mark.parametrize(("fault", "error"), [("drop", trio.TooSlowError), (errno.EHOSTUNREACH, ConnectionLost)])
-async def test_a_call_fails_as_in_the_kernel(calls, machine, fault, error):
+async def test_a_call_fails_as_in_the_kernel(autojump_clock, calls, machine, fault, error):
     machine.fault = fault
     with pytest.raises(error), trio.fail_after(60):
         await calls.connect(DB, ROUTE)
@@ -102,7 +111,9 @@ async def test_a_call_fails_as_in_the_kernel(calls, machine, fault, error):
         ({"source": "10.1.0.4"}, True),
     ],
 )
-async def test_open_connections_end_with_their_path_also_without_the_agent(calls, machine, change, ends):
+async def test_open_connections_end_with_their_path_also_without_the_agent(
+    autojump_clock, calls, machine, change, ends
+):
     connection = await calls.connect(DB, ROUTE)
     for name, value in change.items():
         setattr(machine, name, value)

@@ -672,7 +672,7 @@ def test_a_container_without_a_tunnel_is_registered_with_its_own_port():
 
 async def test_a_finished_attempt_to_connect_is_forgotten():
     connections = PeerConnections()
-    await connections.connect(SimpleNamespace(connect=AsyncMock()), Address("10.0.0.1", 80))
+    await connections.connect(AsyncMock(), Address("10.0.0.1", 80))
     assert not connections._connecting
 
 
