@@ -386,16 +386,17 @@ def test_the_sidecar_path_loads_nothing_heavy(trees: dict[Path, ast.Module]) -> 
     assert heavy == []
 
 
-def test_a_sidecar_creates_its_sockets_in_its_own_network(trees: dict[Path, ast.Module]) -> None:
+def test_a_sidecar_creates_its_sockets_in_its_own_network() -> None:
     """In Docker, its process has no network. ``net/namespace.py`` creates the sockets."""
+    folders = ("agent", "app/proxy", "certs", "net", "policy", "proxy", "request", "telemetry")
     found = {
         path.relative_to(PACKAGE).as_posix()
-        for path, tree in trees.items()
-        if part_of(name_of(path)) in SIDECAR_PARTS or path.is_relative_to(PACKAGE / "app/proxy")
-        for node in ast.walk(tree)
-        if isinstance(node, ast.Call) and ast.unparse(node.func).endswith(("socket.socket", "socket.create_connection"))
+        for folder in folders
+        for path in (PACKAGE / folder).rglob("*.py")
         # A socket at a path belongs to no network.
-        if not re.search("fileno=|AF_UNIX", ast.unparse(node))
+        if re.search(
+            r"socket\.(socket|create_connection)\((?!fileno=|socket.AF_UNIX)", path.read_text(encoding="utf-8")
+        )
     }
     # The second place lists the addresses of a machine, which only a gateway and commands need.
     assert found == {"net/namespace.py", "net/linux.py"}

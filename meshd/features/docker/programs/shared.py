@@ -7,8 +7,8 @@ import os
 import shutil
 import socket
 import sys
-from collections.abc import Mapping
-from contextlib import closing, suppress
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import ExitStack, closing, suppress
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -20,7 +20,7 @@ from meshd.app.process import runtime
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.app.proxy.group import SidecarGroup, SidecarOutput
 from meshd.app.settings import Logging
-from meshd.errors import ConnectionLost
+from meshd.errors import BUG, ConnectionLost
 from meshd.features.docker.capture import messages
 from meshd.features.docker.capture.channel import PacketChannel, read_sidecar, take_sockets
 from meshd.features.docker.capture.messages import SharedSidecar
@@ -35,13 +35,19 @@ from meshd.net.namespace import Namespace
 from meshd.net.network import SocketNetwork
 from meshd.net.owners import Contained, Owner, run_owned
 from meshd.telemetry.logs.writer import SharedSink, open_sink
+from meshd.units import SECONDS
 
 RELIEF: Final = f'give that service the label {messages.OWN_PROXY}: "true"'
+PREDECESSOR_TIMEOUT: Final = 3 * SECONDS
+"""How long the earlier sidecar of a container may need to unregister."""
 
 
-@attrs.frozen(eq=False)
+@attrs.define(eq=False)
 class _Running:
-    hostname: str
+    hostname: str = ""
+    """The part of its name in the mesh that comes from its container."""
+    is_removed: bool = False
+    """Whether the supervisor no longer has it."""
     scope: trio.CancelScope = attrs.field(factory=trio.CancelScope)
     ended: trio.Event = attrs.field(factory=trio.Event)
 
@@ -52,64 +58,111 @@ class SharedProxy:
 
     _events: socket.socket
     _supply: SocketSupply
-    _state: Path = STATE
-    _running: dict[str, _Running] = attrs.field(factory=dict, init=False)
-    _namespaces: dict[str, Namespace] = attrs.field(factory=dict, init=False)
-    """Both by ``Container.run``."""
 
     async def run(self, deps: ProcessDependencies) -> None:
-        group, output = SidecarGroup(deps, relief=RELIEF), SharedSink(open_sink("-"))
         with closing(PacketChannel(self._events)) as supervisor:
+            sidecars = _Sidecars(
+                SidecarGroup(deps, relief=RELIEF), supervisor, self._supply, SharedSink(open_sink("-"))
+            )
             async with trio.open_nursery() as sidecar_nursery:
                 while (packet := await supervisor.receive()) is not None:
+                    sidecars.remove(packet.run)
                     if packet.kind == Kind.PUT:
-                        running = _Running(read_sidecar(packet).plan.hostname)
-                        former = [each for each in self._running.values() if each.hostname == running.hostname]
-                        self._running[packet.run] = running
-                        serve = partial(self._serve, packet, former, group, output, supervisor)
-                        sidecar_nursery.start_soon(run_owned, Contained(Owner.RESOURCE, running.hostname), serve)
-                    elif packet.kind == Kind.REMOVE and packet.run in self._running:
-                        self._running[packet.run].scope.cancel()
+                        sidecar_nursery.start_soon(run_owned, Contained(Owner.RESOURCE), sidecars.add(packet))
                 sidecar_nursery.cancel_scope.cancel()
-
-    async def _serve(
-        self, packet: Packet, former: list[_Running], group: SidecarGroup, output: SharedSink, supervisor: PacketChannel
-    ) -> None:
-        """Run one sidecar. ``former``: those of earlier starts of its container, which have the same name in the mesh."""
-        running, sidecar = self._running[packet.run], read_sidecar(packet)
-        state = self._state / hashlib.sha256(packet.run.encode()).hexdigest()[:16]
-        sockets, failure = take_sockets(sidecar, packet), None
-        network, *files = packet.descriptors[: 1 + len(sidecar.files)]
-        os.close(network)
-        namespace = ContainerNamespace(self._supply, packet.run, dict(zip(sidecar.files, files, strict=True)))
-        try:
-            with running.scope:
-                for each in former:
-                    await each.ended.wait()
-                self._namespaces[packet.run] = namespace
-                run = partial(_run_sidecar, sidecar, sockets, state, self._namespaces)
-                failure = await group.run(sidecar.plan.service, run, _output_of(sidecar, output), namespace=namespace)
-            shutil.rmtree(state, ignore_errors=True)
-        finally:
-            self._namespaces.pop(packet.run, None)
-            namespace.close()
-            for bound in sockets:
-                bound.sock.close()
-            if self._running[packet.run] is running:
-                del self._running[packet.run]
-            running.ended.set()
-        if failure is not None:
-            _write_log(messages.log_prefix(sidecar), f"meshd: {failure}\n")
-        # After a `remove`, the supervisor may already have the next sidecar of this container.
-        if not running.scope.cancel_called:
-            with suppress(ConnectionLost):
-                await supervisor.send(Packet(Kind.ENDED, packet.run, {"reason": str(failure or "")}))
 
     async def drain(self) -> None:
         """The supervisor starts the next process."""
 
     def reload(self) -> None:
         """The control plane sends all changes without a request."""
+
+
+@attrs.define(eq=False)
+class _Sidecars:
+    """The sidecars that run, or are about to end."""
+
+    _group: SidecarGroup
+    _supervisor: PacketChannel
+    _supply: SocketSupply
+    _output: SharedSink
+    _running: dict[_Running, str] = attrs.field(factory=dict, init=False)
+    """Each with its ``Container.run``."""
+    _namespaces: dict[str, Namespace] = attrs.field(factory=dict, init=False)
+    """By ``Container.run``."""
+
+    def remove(self, run: str) -> None:
+        """Stop a sidecar at once, if it runs."""
+        for running, own_run in self._running.items():
+            if own_run == run:
+                running.is_removed = True
+                running.scope.cancel()
+
+    def add(self, put: Packet) -> Callable[[], Awaitable[None]]:
+        """Return the task of a new sidecar."""
+        running = _Running()
+        self._running[running] = put.run
+        return partial(self._serve, put, running)
+
+    async def _serve(self, put: Packet, running: _Running) -> None:
+        reason = BUG
+        try:
+            with running.scope, Contained(Owner.RESOURCE, "a sidecar"):
+                reason = await self._run(put, running)
+        finally:
+            del self._running[running]
+            running.ended.set()
+        if running.scope.cancelled_caught:
+            reason = "another container has got its name"
+        if not running.is_removed:
+            with suppress(ConnectionLost):
+                await self._supervisor.send(Packet(Kind.ENDED, put.run, {"reason": reason}))
+
+    async def _run(self, put: Packet, running: _Running) -> str:
+        """Return why it has failed; "" after the end of its container."""
+        sidecar = read_sidecar(put)
+        if len(put.descriptors) <= len(sidecar.files) + len(sidecar.sockets):
+            put.close()
+            return "the proxy of its namespace has too many open files"
+        state, output = STATE / hashlib.sha256(put.run.encode()).hexdigest()[:16], _output_of(sidecar, self._output)
+        with ExitStack() as cleanup:
+            sockets = take_sockets(sidecar, put)
+            for bound in sockets:
+                cleanup.enter_context(bound.sock)
+            network, *files = put.descriptors[: 1 + len(sidecar.files)]
+            os.close(network)
+            namespace = ContainerNamespace(self._supply, put.run, dict(zip(sidecar.files, files, strict=True)))
+            cleanup.callback(namespace.close)
+
+            await self._wait_predecessors(running, sidecar.plan.hostname)
+            self._namespaces[put.run] = namespace
+            cleanup.callback(self._namespaces.pop, put.run)
+            cleanup.callback(_remove_state, state, running)
+            run = partial(_run_sidecar, sidecar, sockets, state, self._namespaces)
+            failure = await self._group.run(sidecar.plan.service, run, output, namespace=namespace)
+            shutil.rmtree(state, ignore_errors=True)
+        if failure is not None:
+            output.write_log(f"meshd: {failure}\n")
+        return str(failure or "")
+
+    async def _wait_predecessors(self, running: _Running, hostname: str) -> None:
+        """An earlier sidecar with the same name would unregister this one. Its container has ended, or has another name."""
+        run = self._running[running]
+        others = (each for each in self._running.items() if each[0] is not running)
+        earlier = [
+            each for each, its_run in others if each.hostname == hostname or (its_run == run and each.is_removed)
+        ]
+        running.hostname = hostname
+        for each in earlier:
+            each.scope.deadline = min(each.scope.deadline, trio.current_time() + PREDECESSOR_TIMEOUT)
+        for each in earlier:
+            await each.ended.wait()
+
+
+def _remove_state(state: Path, running: _Running) -> None:
+    """After a removal. If the whole process is cancelled instead, the next one needs the files."""
+    if running.scope.cancel_called:
+        shutil.rmtree(state, ignore_errors=True)
 
 
 async def _run_sidecar(

@@ -31,6 +31,7 @@ from typing import Final
 from meshd.capture.namespaces import become_user, enter_network
 from meshd.features.docker.capture import packets
 from meshd.features.docker.capture.packets import Kind, Packet
+from meshd.net import open_files
 
 COMMAND: Final = (sys.executable, "-m", "meshd.app.process.launcher", "meshd.features.docker.programs.shared")
 FIRST_SIDECAR_TIMEOUT: Final = 10.0
@@ -130,7 +131,8 @@ class Supervisor:
 
     def _find_deadline(self) -> float:
         if not self._sidecars:
-            return min(self._idle_deadline, self._stop_time)
+            # An agent that has connected is about to add one.
+            return self._stop_time if self._agents else min(self._idle_deadline, self._stop_time)
         if math.isinf(self._stop_time):
             return math.inf
         # An engine that stops sends its signal to all containers at once. A sidecar ends after its application.
@@ -297,6 +299,7 @@ def _return_to(own_network: int) -> None:
 
 def main() -> None:
     """Run as the first process of a container."""
+    open_files.raise_limit()
     own_network = os.open("/proc/self/ns/net", os.O_RDONLY)
     try:
         become_user(packets.SIDECAR_USER)

@@ -42,7 +42,8 @@ async def serve(sidecar, sockets, _state, _namespaces, _deps):
     with listener:
         while True:
             with (await listener.accept())[0] as client:
-                command = await client.recv(99)
+                if not (command := await client.recv(99)):
+                    continue
                 if command == b"fail":
                     raise StartError("it was asked to")
                 try:
@@ -52,7 +53,7 @@ async def serve(sidecar, sockets, _state, _namespaces, _deps):
                     result = error.errno
                 await client.send(f"{os.getpid()} {sidecar.container} {result}".encode())
 
-shared._run_sidecar = serve
+shared._run_sidecar, shared.PREDECESSOR_TIMEOUT = serve, 0
 shared.main()
 """
 PLAN = ProxyPlan(hostname="web", namespace="shop", service="web", service_account="web")
@@ -191,6 +192,16 @@ async def test_a_connection_waits_for_the_next_process_and_the_next_agent_gets_t
     assert await find_sidecar(context, attrs.evolve(web, uses_tunnel=True), "") is None
     await eventually(lambda: is_refused(address))
     found.sidecar.close()
+
+
+async def test_a_sidecar_ends_when_another_container_gets_the_name_of_its_renamed_one(context):
+    renamed, first_address = await start(context, application("web"))
+    await call(first_address)
+    new, address = await start(context, application("web", id="new"))
+    assert await renamed.wait_exit() == "has ended (another container has got its name)"
+    assert (await call(address))[1] == "web"
+    for each in (renamed, new):
+        each.close()
 
 
 async def test_only_the_agent_can_add_a_sidecar(context):
