@@ -68,7 +68,7 @@ def remote_secret(token: str, name: str, server: str) -> str:
     """
     from meshd.app.kubeconfig import read_kubeconfig
     from meshd.config.model.discovery.clusters import MULTI_CLUSTER_LABEL
-    from meshd.config.model.discovery.networks import SYSTEM_NAMESPACES
+    from meshd.config.model.hosts import SYSTEM_NAMESPACES
     from meshd.config.model.secrets import value_of
     from meshd.config.yaml.writer import to_yaml
 

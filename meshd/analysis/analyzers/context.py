@@ -27,7 +27,8 @@ from meshd.config.model.hosts import service_host
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import GATEWAY, ProxyAttributes
 from meshd.config.model.replacement import selects_labels
-from meshd.config.yaml.document import PUBLISHED_ANNOTATION, Document, Key
+from meshd.config.yaml.annotations import PUBLISHED_ANNOTATION
+from meshd.config.yaml.document import Document, Key
 from meshd.text import first_names
 
 Result = TypeVar("Result")

@@ -22,7 +22,7 @@ from meshd.config.extensions.registry import ACCESS_KINDS
 from meshd.config.kinds.problems import ANY_RESOURCE, ANY_ROUTE, MissingTarget, Problem
 from meshd.config.kinds.security import Action, AuthorizationPolicy, MutualTLSMode, PeerAuthentication
 from meshd.config.model.resource import selector_labels
-from meshd.config.yaml.document import SERVICE_ANNOTATION
+from meshd.config.yaml.annotations import SERVICE_ANNOTATION
 from meshd.proxy.upstream.inbound import CALLED_HOST
 from meshd.text import first_names
 

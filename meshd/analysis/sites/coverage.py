@@ -25,7 +25,7 @@ from meshd.analysis.sites.stored import (
 from meshd.config.documents.passwords import ProtectedService, includes_path
 from meshd.config.documents.publish import Destination, Site, rule_sites
 from meshd.config.model.hosts import covers, is_wildcard, resolve
-from meshd.config.yaml.document import OWN_PASSWORD_ANNOTATION, SERVICE_ANNOTATION
+from meshd.config.yaml.annotations import OWN_PASSWORD_ANNOTATION, SERVICE_ANNOTATION
 from meshd.grouping import grouped
 from meshd.protocol.messages.operator import ObjectRow
 

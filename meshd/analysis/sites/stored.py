@@ -24,7 +24,8 @@ from meshd.config.documents.publish import (
     route_host,
     rule_sites,
 )
-from meshd.config.yaml.document import HOST_LABEL_FILE, PUBLISHED_ANNOTATION, SHARED_GATEWAY_ANNOTATION
+from meshd.config.yaml.annotations import PUBLISHED_ANNOTATION, SHARED_GATEWAY_ANNOTATION
+from meshd.config.yaml.document import HOST_LABEL_FILE
 from meshd.errors import ConfigError
 from meshd.protocol.messages.operator import ObjectRow
 from meshd.text import first_names

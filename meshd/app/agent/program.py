@@ -23,9 +23,7 @@ from meshd.app.proxy.identity import has_valid_identity
 from meshd.app.proxy.sources.late_join import NO_CONTROL_PLANE, SEARCH_INTERVAL
 from meshd.app.settings import AgentSettings, ControlAccess, MachineCertificate
 from meshd.app.state import agent_socket, read_control, remember_control, state_home
-from meshd.certs.spiffe import x509pop
 from meshd.certs.workload_api.server import AcceptedConnection, ServerLimits, WorkloadApiServer, open_socket
-from meshd.certs.x509.crypto import LocalKeyMaker
 from meshd.control.discovery import runtime_directory
 from meshd.disk.files import ensure_directory
 from meshd.errors import ConfigError, IdentityError, StartError, describe_os_error
@@ -135,9 +133,12 @@ class AgentProgram:
             ca_hash=access.ca_hash,
             state_dir=state,
         )
-        # A machine has only one agent, and it creates many keys. It therefore does not start a child process for each
-        # key.
-        keys = deps.key_maker or LocalKeyMaker()
+        keys = deps.key_maker
+        if keys is None:
+            # A machine has only one agent, and it creates many keys. So it starts no child process for them.
+            from meshd.certs.x509.crypto import LocalKeyMaker
+
+            keys = LocalKeyMaker()
         agent_deps = AgentDependencies(deps.network, deps.resolver, deps.rng, keys, deps.wall_clock, deps.resources)
         file = NodeFile(state / KEYS_FILE)
         proof = self.get_token or self._proof(access, deps)
@@ -173,6 +174,9 @@ async def _report_ready(agent: NodeAgent, path: Path, deps: ProcessDependencies)
 
 
 def _certificate_proof(node: str, files: MachineCertificate, challenge: str) -> JoinRequest:
+    # Only this proof needs the library for keys.
+    from meshd.certs.spiffe import x509pop
+
     chain = _read_credential(files.certificate, "--certificate")
     return JoinRequest(
         node,

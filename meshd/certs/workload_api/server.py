@@ -9,8 +9,9 @@ import logging
 import socket
 from collections import Counter
 from collections.abc import Callable
+from functools import cached_property
 from pathlib import Path
-from typing import NoReturn
+from typing import TYPE_CHECKING, NoReturn
 
 import attrs
 import trio
@@ -25,7 +26,6 @@ from meshd.certs.workload_api.attestation import (
     UnknownCaller,
 )
 from meshd.certs.workload_api.identities import Keyring
-from meshd.certs.workload_api.services import SecretDiscovery, WorkloadApi
 from meshd.errors import IdentityError
 from meshd.net.abc import Connection, Work
 from meshd.net.address import Address
@@ -41,6 +41,9 @@ from meshd.net.owners import Contained, Owner, accept_next, report_bug, run_owne
 from meshd.net.timers import Timers
 from meshd.net.unix import listen_unix
 from meshd.units import KIB, SECONDS
+
+if TYPE_CHECKING:
+    from meshd.certs.workload_api.services import SecretDiscovery, WorkloadApi
 
 log = logging.getLogger(__name__)
 
@@ -143,9 +146,17 @@ class WorkloadApiServer:
         self._work = work
         self._threads = AttestationThreads()
         self._log_limit = LogLimit(timers)
-        self._services = (WorkloadApi(keyring, wall_clock), SecretDiscovery(keyring, self._log_limit))
+        self._keyring = keyring
+        self._wall_clock = wall_clock
         self._connections_by_user: Counter[int] = Counter()
         self._calls_by_user: Counter[int] = Counter()
+
+    @cached_property
+    def _services(self) -> tuple[WorkloadApi, SecretDiscovery]:
+        # Many agents never get a call, and then need no protobuf.
+        from meshd.certs.workload_api.services import SecretDiscovery, WorkloadApi
+
+        return WorkloadApi(self._keyring, self._wall_clock), SecretDiscovery(self._keyring, self._log_limit)
 
     @property
     def connections(self) -> int:

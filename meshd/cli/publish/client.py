@@ -34,8 +34,7 @@ from meshd.config.documents.publish import (
     resources_text,
     site_url,
 )
-from meshd.config.model.discovery.kubernetes import GATEWAY_NAMESPACE
-from meshd.config.model.hosts import service_host
+from meshd.config.model.hosts import GATEWAY_NAMESPACE, service_host
 from meshd.errors import ConfigError, MeshdError
 from meshd.htpasswd import entry_problem
 from meshd.protocol.messages.health import ERROR

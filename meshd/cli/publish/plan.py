@@ -55,9 +55,8 @@ from meshd.config.documents.publish import (
     www_alias,
 )
 from meshd.config.kinds.conversion import suggestion
-from meshd.config.model.discovery.kubernetes import GATEWAY_NAMESPACE
-from meshd.config.model.hosts import covers, is_wildcard, resolve, service_aliases, service_host
-from meshd.config.yaml.document import (
+from meshd.config.model.hosts import GATEWAY_NAMESPACE, covers, is_wildcard, resolve, service_aliases, service_host
+from meshd.config.yaml.annotations import (
     OWN_PASSWORD_ANNOTATION,
     PUBLISHED_ANNOTATION,
     SERVICE_ANNOTATION,

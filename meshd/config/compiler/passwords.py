@@ -20,7 +20,7 @@ from meshd.config.kinds.networking.virtual_service import HTTPRoute, VirtualServ
 from meshd.config.model.hosts import is_wildcard, resolve
 from meshd.config.model.resource import NamedResource
 from meshd.config.model.routing.rules import gateways_of
-from meshd.config.yaml.document import OWN_PASSWORD_ANNOTATION, PUBLISHED_ANNOTATION, SERVICE_ANNOTATION
+from meshd.config.yaml.annotations import OWN_PASSWORD_ANNOTATION, PUBLISHED_ANNOTATION, SERVICE_ANNOTATION
 from meshd.grouping import grouped
 from meshd.protocol.snapshot.filters import (
     AuthorizationRule,

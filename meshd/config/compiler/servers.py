@@ -31,7 +31,8 @@ from meshd.config.model.replacement import (
 )
 from meshd.config.model.resource import NamedResource
 from meshd.config.model.routing.rules import VisibleVirtualService
-from meshd.config.yaml.document import REDIRECT_CODE_ANNOTATION, Document
+from meshd.config.yaml.annotations import REDIRECT_CODE_ANNOTATION
+from meshd.config.yaml.document import Document
 from meshd.protocol.snapshot.chains import is_any_address
 
 PLAIN_HTTP: Final = frozenset({"HTTP", "HTTP2", "GRPC", "GRPC-WEB"})

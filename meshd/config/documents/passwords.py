@@ -16,7 +16,7 @@ import attrs
 
 from meshd.config.documents.publish import INGRESS_SELECTOR, Destination, Resource, Site, fits_name, parse_site
 from meshd.config.model.hosts import covers, is_wildcard
-from meshd.config.yaml.document import SERVICE_ANNOTATION
+from meshd.config.yaml.annotations import SERVICE_ANNOTATION
 from meshd.errors import ConfigError
 from meshd.htpasswd import entry_problem, read_hashes
 

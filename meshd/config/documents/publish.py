@@ -16,8 +16,7 @@ import attrs
 from meshd.certs.local.names import LOCAL_DOMAINS, LOCALHOST, is_local_name
 from meshd.config.model.hosts import is_ip, is_wildcard
 from meshd.config.validation.fields import check_fqdn, check_uri_path, check_wildcard_host, is_partial_wildcard
-from meshd.config.yaml.document import REDIRECT_CODE_ANNOTATION
-from meshd.config.yaml.writer import to_yaml
+from meshd.config.yaml.annotations import REDIRECT_CODE_ANNOTATION
 from meshd.errors import ConfigError
 from meshd.grouping import grouped
 
@@ -324,6 +323,9 @@ def server_resources(
 
 def resources_text(resources: Iterable[Resource]) -> str:
     """The resources as one YAML file."""
+    # The node agent in Docker only parses sites, and needs no YAML.
+    from meshd.config.yaml.writer import to_yaml
+
     return "---\n".join(map(to_yaml, resources))
 
 

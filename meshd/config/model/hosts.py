@@ -15,6 +15,11 @@ from typing import Final, Generic, TypeVar
 DOMAIN = "cluster.local"
 """The DNS domain of the mesh's own services."""
 
+SYSTEM_NAMESPACES: Final = ("istio-system", "meshd-system")
+"""The system namespace, whose label sets the network of a whole cluster."""
+GATEWAY_NAMESPACE: Final = "istio-system"
+"""That of the default ingress gateway."""
+
 MESH = "mesh"
 """The name that means all sidecars, in the ``gateways`` of a VirtualService."""
 

@@ -58,7 +58,8 @@ from meshd.config.model.unsupported.parts import TrafficRefusal, accepts_unenfor
 from meshd.config.model.unsupported.policies import selected_gateway
 from meshd.config.model.unsupported.search import ENVOY_FILTER, ENVOY_KINDS, POLICIES, find_refusals
 from meshd.config.model.unsupported.targets import Targets
-from meshd.config.yaml.document import PUBLISHED_ANNOTATION, SERVICE_ANNOTATION, Document, Key
+from meshd.config.yaml.annotations import PUBLISHED_ANNOTATION, SERVICE_ANNOTATION
+from meshd.config.yaml.document import Document, Key
 from meshd.features import FEATURES, load_part
 from meshd.incremental.dataflow import Input, Query, Record
 from meshd.incremental.lists import ListMapper

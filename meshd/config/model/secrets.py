@@ -18,8 +18,9 @@ from weakref import WeakKeyDictionary
 from meshd.config.kinds.fields import DEFAULT_NAMESPACE, Map
 from meshd.config.kinds.kubernetes import Secret
 from meshd.config.kinds.networking.proxies import Gateway, ServerTLSmode
-from meshd.config.model.discovery.kubernetes import GATEWAY_ACCOUNT, GATEWAY_NAMESPACE
+from meshd.config.model.discovery.kubernetes import GATEWAY_ACCOUNT
 from meshd.config.model.gateway_api.annotations import CONFIG_MAP, CREDENTIAL
+from meshd.config.model.hosts import GATEWAY_NAMESPACE
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.model.replacement import CHART_NAMESPACE
 from meshd.config.model.resource import NamedResource

@@ -17,7 +17,7 @@ from meshd.certs.local.names import LOCALHOST
 from meshd.config.kinds.fields import Duration, Percent, StringMatch
 from meshd.config.kinds.problems import FIELD_WITHOUT_EFFECT, Level, Problem, error, no_effect, warning
 from meshd.config.model.hosts import is_ip
-from meshd.config.yaml.document import Path
+from meshd.config.yaml.origins import Path
 from meshd.durations import format_duration
 from meshd.errors import ConfigError, ProtocolError
 from meshd.net.http.validation import check_authority

@@ -14,7 +14,8 @@ from meshd.config.kinds.problems import Problem, error, no_effect, not_supported
 from meshd.config.model.hosts import is_ip
 from meshd.config.validation import fields
 from meshd.config.validation.services import UNIX
-from meshd.config.yaml.document import REDIRECT_CODE_ANNOTATION, Document, Path
+from meshd.config.yaml.annotations import REDIRECT_CODE_ANNOTATION
+from meshd.config.yaml.document import Document, Path
 
 SERVER_WITHOUT_CERTIFICATE = "MD0147"
 _REDIRECT_CODES = ("301", "302", "303", "307", "308")

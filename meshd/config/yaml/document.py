@@ -14,6 +14,7 @@ import attrs
 
 from meshd.config.kinds.fields import DEFAULT_NAMESPACE, Labels, Map
 from meshd.config.kinds.registry import kind_of
+from meshd.config.yaml.annotations import PUBLISHED_ANNOTATION, SHARED_GATEWAY_ANNOTATION
 from meshd.config.yaml.origins import Origin, Path, format_path, parse_path
 from meshd.config.yaml.positions import Positions
 from meshd.masking import secrets_in
@@ -28,16 +29,6 @@ PUBLISH_FLAG_FILE = "--publish"
 """The file names in the origins of resources that meshd generates for a published host."""
 DEFAULTS_FILE = "meshd up"
 """The same for the default resources of that command."""
-SHARED_GATEWAY_ANNOTATION = "meshd.dev/shared-gateway"
-"""On routes of `meshd publish` at a user's Gateway. They count as written, so a rule for all requests follows them."""
-PUBLISHED_ANNOTATION = "meshd.dev/published"
-"""From ``meshd publish``: on a VirtualService ``SITE=SERVICE:PORT`` for each site, and on a Password its site."""
-SERVICE_ANNOTATION = "meshd.dev/service"
-"""On a Password: ``SERVICE[:PORT][/PREFIX]``, whose other routes it covers. Its own site strips the prefix."""
-OWN_PASSWORD_ANNOTATION = "meshd.dev/own-password"  # noqa: S105 - the name of an annotation
-"""On a VirtualService of ``meshd publish``: each ``HOST[/PATH]`` that the passwords of other sites do not cover."""
-REDIRECT_CODE_ANNOTATION = "meshd.dev/https-redirect-code"
-"""On a Gateway: the status for ``httpsRedirect``. After Istio's 301, clients repeat a POST as a GET."""
 GENERATED_AGE = "~~"
 """In place of a creation time, it sorts after every object that a user wrote."""
 

@@ -14,8 +14,9 @@ from meshd.config.documents.source import SourceSet
 from meshd.config.kinds.fields import Map
 from meshd.config.kinds.kubernetes import ConfigMap
 from meshd.config.kinds.problems import Level
-from meshd.config.model.discovery.networks import ADDRESSES_CONFIG_MAP, SYSTEM_NAMESPACES, names_of_gateways
+from meshd.config.model.discovery.networks import ADDRESSES_CONFIG_MAP, names_of_gateways
 from meshd.config.model.findings import CANNOT_BE_READ, Finding
+from meshd.config.model.hosts import SYSTEM_NAMESPACES
 from meshd.config.yaml.document import Document, Origin
 from meshd.errors import ConnectionLost
 from meshd.net.abc import Resolver

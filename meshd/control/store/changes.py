@@ -14,10 +14,10 @@ from meshd.config.documents.version import version_of
 from meshd.config.kinds.kubernetes import Service
 from meshd.config.kinds.networking.entries import ServiceEntry
 from meshd.config.kinds.networking.virtual_service import VirtualService
-from meshd.config.model.discovery.kubernetes import GATEWAY_NAMESPACE
 from meshd.config.model.findings import Finding
-from meshd.config.model.hosts import MESH
-from meshd.config.yaml.document import CLUSTER_PREFIX, HOST_LABEL_FILE, PUBLISHED_ANNOTATION, Document, Key
+from meshd.config.model.hosts import GATEWAY_NAMESPACE, MESH
+from meshd.config.yaml.annotations import PUBLISHED_ANNOTATION
+from meshd.config.yaml.document import CLUSTER_PREFIX, HOST_LABEL_FILE, Document, Key
 from meshd.config.yaml.writer import to_yaml
 from meshd.control.store.plan import Action, ChangeNotPossible, Step, StoreView
 from meshd.incremental.persistent import changed_keys

@@ -18,15 +18,10 @@ from meshd.config.kinds.kubernetes import Secret
 from meshd.config.kinds.networking.proxies import Gateway, Server, ServerTLSSettings
 from meshd.config.kinds.problems import ANY_RESOURCE, Level, MissingKind, MissingTarget, Problem, with_paths
 from meshd.config.model.codes import Code
-from meshd.config.model.discovery.kubernetes import (
-    GATEWAY_LABELS,
-    GATEWAY_NAMESPACE,
-    GATEWAY_PROXY,
-    KnownWorkload,
-    labels_text,
-)
+from meshd.config.model.discovery.kubernetes import GATEWAY_LABELS, GATEWAY_PROXY, KnownWorkload, labels_text
 from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.findings import Finding
+from meshd.config.model.hosts import GATEWAY_NAMESPACE
 from meshd.config.model.secrets import value_of
 from meshd.config.yaml.document import Document, Path
 from meshd.pem import CERTIFICATE, pem_problem

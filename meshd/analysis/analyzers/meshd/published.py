@@ -15,7 +15,8 @@ from meshd.config.kinds.security import Operation
 from meshd.config.model.codes import Code
 from meshd.config.model.findings import Finding
 from meshd.config.model.hosts import covers
-from meshd.config.yaml.document import OWN_PASSWORD_ANNOTATION, PUBLISHED_ANNOTATION, SERVICE_ANNOTATION, Document
+from meshd.config.yaml.annotations import OWN_PASSWORD_ANNOTATION, PUBLISHED_ANNOTATION, SERVICE_ANNOTATION
+from meshd.config.yaml.document import Document
 
 HOST_WITHOUT_PASSWORD: Final = Code(
     "MD0217",

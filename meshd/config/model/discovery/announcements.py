@@ -22,8 +22,9 @@ from meshd.config.kinds.kubernetes import ConfigMap
 from meshd.config.kinds.networking.proxies import Gateway, ServerTLSmode
 from meshd.config.model.discovery.clusters import Endpoints
 from meshd.config.model.discovery.localities import NETWORK
-from meshd.config.model.discovery.networks import SYSTEM_NAMESPACES, Networks
+from meshd.config.model.discovery.networks import Networks
 from meshd.config.model.gateway_api.annotations import GATEWAY_NAME
+from meshd.config.model.hosts import SYSTEM_NAMESPACES
 from meshd.config.model.replacement import selects_labels
 from meshd.config.model.resource import NamedResource
 from meshd.config.yaml.document import Document, Origin

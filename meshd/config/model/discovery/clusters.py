@@ -20,10 +20,10 @@ import attrs
 from meshd.config.kinds.fields import Map
 from meshd.config.kinds.mesh.config import ServiceSettings
 from meshd.config.model.discovery.localities import CLUSTER, NETWORK
-from meshd.config.model.discovery.networks import SYSTEM_NAMESPACES, Networks
+from meshd.config.model.discovery.networks import Networks
 from meshd.config.model.discovery.services import Service
 from meshd.config.model.discovery.workloads import Backend, Backends, Workload
-from meshd.config.model.hosts import DOMAIN, covers, is_wildcard
+from meshd.config.model.hosts import DOMAIN, SYSTEM_NAMESPACES, covers, is_wildcard
 from meshd.config.model.secrets import value_of
 from meshd.config.yaml.document import Document
 from meshd.incremental.persistent import SortedMap

@@ -29,6 +29,7 @@ from meshd.config.model.discovery.localities import CLUSTER, REGION, SUBZONE, ZO
 from meshd.config.model.discovery.services import Service
 from meshd.config.model.discovery.split import Split
 from meshd.config.model.discovery.workloads import TLS_MODE, Backend, Backends, Workload, selects, sort_backends
+from meshd.config.model.hosts import GATEWAY_NAMESPACE
 from meshd.config.model.replacement import (
     replaced_labels,
     selects_labels,
@@ -39,7 +40,6 @@ from meshd.protocol.messages.builds import POD_HELD, POD_REPLICA_SET, SINCE_STAR
 from meshd.protocol.messages.proxy import WORKLOAD_NAME
 
 GATEWAY_LABELS: Final = Map({"app": "istio-ingressgateway", "istio": "ingressgateway"})
-GATEWAY_NAMESPACE: Final = "istio-system"
 GATEWAY_ACCOUNT: Final = "istio-ingressgateway-service-account"
 """The service account of the gateway in Istio's installation."""
 

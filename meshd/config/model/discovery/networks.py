@@ -23,7 +23,7 @@ from meshd.config.kinds.kubernetes import Service as KubernetesService
 from meshd.config.kinds.mesh.config import MeshNetworks
 from meshd.config.kinds.registry import GATEWAY_API
 from meshd.config.model.discovery.localities import NETWORK
-from meshd.config.model.hosts import DOMAIN, is_ip, service_host
+from meshd.config.model.hosts import DOMAIN, SYSTEM_NAMESPACES, is_ip, service_host
 from meshd.config.yaml.document import Document
 from meshd.grouping import grouped
 from meshd.text import json_object
@@ -36,8 +36,6 @@ NODE_SELECTOR: Final = "traffic.istio.io/nodeSelector"
 LISTENER_MODE: Final = "gateway.istio.io/listener-protocol"
 AUTO_PASSTHROUGH: Final = "auto-passthrough"
 """The value of a listener option of the Gateway API that marks a listener for clients of other networks."""
-SYSTEM_NAMESPACES: Final = ("istio-system", "meshd-system")
-"""The system namespace, whose label sets the network of a whole cluster."""
 ADDRESSES_CONFIG_MAP: Final = "meshd-gateway-addresses"
 """The ConfigMap in the root namespace with the resolved addresses of gateways. The control plane creates it."""
 DEFAULT_CLUSTER_NAME: Final = "Kubernetes"

@@ -23,8 +23,7 @@ from meshd.config.documents.passwords import (
     takes_host,
 )
 from meshd.config.documents.publish import Destination, Resource, Site
-from meshd.config.model.discovery.kubernetes import GATEWAY_NAMESPACE
-from meshd.config.model.hosts import covers
+from meshd.config.model.hosts import GATEWAY_NAMESPACE, covers
 from meshd.errors import ConfigError
 from meshd.grouping import grouped
 from meshd.htpasswd import read_hashes

@@ -30,9 +30,8 @@ from meshd.config.documents.publish import (
 )
 from meshd.config.documents.source import Entry, Hold, read_entries
 from meshd.config.kinds.problems import Level
-from meshd.config.model.discovery.kubernetes import GATEWAY_NAMESPACE
 from meshd.config.model.findings import HELD_BACK, Finding
-from meshd.config.model.hosts import covers, is_ip, is_wildcard, service_host
+from meshd.config.model.hosts import GATEWAY_NAMESPACE, covers, is_ip, is_wildcard, service_host
 from meshd.config.yaml.document import HOST_LABEL_FILE, Origin
 from meshd.config.yaml.loader import Loader
 from meshd.control.health.lines import report

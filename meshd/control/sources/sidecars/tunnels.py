@@ -12,8 +12,8 @@ from zlib import crc32
 
 import attrs
 
-from meshd.config.model.discovery.networks import SYSTEM_NAMESPACES
 from meshd.config.model.discovery.tunnels import MeshTunnels, TunnelRoute
+from meshd.config.model.hosts import SYSTEM_NAMESPACES
 from meshd.config.yaml.document import Document
 from meshd.control.sources.sidecars.workloads import Workload
 from meshd.protocol.messages.intercepts import serial_prefix

@@ -26,7 +26,6 @@ from meshd.config.kinds.kubernetes import Service, ServicePort
 from meshd.config.kinds.networking.entries import WorkloadEntry
 from meshd.config.kinds.problems import Level
 from meshd.config.model.discovery.localities import NETWORK
-from meshd.config.model.discovery.networks import SYSTEM_NAMESPACES
 from meshd.config.model.discovery.services import ADDED_PORT, ANY_HTTP, HTTP_PORT, STICKY_LABEL, is_sticky
 from meshd.config.model.discovery.tunnels import REGISTRATION, TUNNEL_ROUTE, TunnelRoute
 from meshd.config.model.discovery.workloads import (
@@ -41,7 +40,7 @@ from meshd.config.model.discovery.workloads import (
 )
 from meshd.config.model.findings import Finding
 from meshd.config.model.gateway_api.infrastructure import MANAGED, MANAGED_BY
-from meshd.config.model.hosts import service_host
+from meshd.config.model.hosts import SYSTEM_NAMESPACES, service_host
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import GROUP, SERVICE_LABEL, entry_in_group, labels_in_group
 from meshd.config.model.replacement import (

@@ -13,7 +13,7 @@ import attrs
 import trio
 
 from meshd.children import RestartBackoff
-from meshd.config.model.discovery.kubernetes import GATEWAY_NAMESPACE
+from meshd.config.model.hosts import GATEWAY_NAMESPACE
 from meshd.errors import MeshdError
 from meshd.features.docker.capture import proxies
 from meshd.features.docker.capture.addresses import address_choices

@@ -8,7 +8,7 @@ from typing import Final
 
 import attrs
 
-from meshd.config.model.discovery.networks import SYSTEM_NAMESPACES
+from meshd.config.model.hosts import SYSTEM_NAMESPACES
 from meshd.errors import ConfigError
 from meshd.features.docker.capture.containers import (
     COMPOSE_PROJECT,

@@ -4,5 +4,5 @@
 * ``proxy.py``, ``network.py`` and ``names.py`` are a sidecar or the gateway.
 * ``supervisor.py``, ``shared.py`` and ``namespace.py`` run the sidecars of a namespace in one container. ``local.py``
   connects them in memory.
-* ``cleaner.py`` removes the rules of a project that is deleted while its agent is down.
+* ``cleaner.py`` removes the rules of a project that is deleted while its agent is down. ``waiter.py`` waits for it.
 """

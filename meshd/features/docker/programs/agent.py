@@ -21,6 +21,7 @@ from meshd.app.process.systemd import Service
 from meshd.app.settings import AgentSettings
 from meshd.app.state import state_home
 from meshd.caches import put_newest
+from meshd.certs.x509.keygen import ChildKeyMaker
 from meshd.disk import files
 from meshd.errors import ConnectionLost, MeshdError, StartError
 from meshd.features.docker.capture.containers import DEFAULT_STOP_TIMEOUT, Container
@@ -189,6 +190,8 @@ class DockerAgent:
 
     async def _run_node_agent(self, network: SocketNetwork, deps: ProcessDependencies) -> None:
         settings, state = self.settings, self.docker.local_control
+        # Sidecars create their own keys, so this agent rarely needs the memory of the library.
+        deps = attrs.evolve(deps, key_maker=deps.key_maker or ChildKeyMaker())
         if state is None:
             self._program = AgentProgram(settings)
         else:

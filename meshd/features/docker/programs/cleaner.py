@@ -1,13 +1,13 @@
 """Removes the rules and the gateway of a Compose project that is removed while its agent does not run.
 
 ``docker compose down`` runs no code of a stopped container, and the rules must stay while the project is only stopped.
-So the agent leaves a container outside of the project. It waits in one request to the engine.
+So the agent leaves a container outside of the project. It waits in one request to the engine, and
+``waiter.py`` replaces this process for that time.
 """
 
 from __future__ import annotations
 
 import logging
-import math
 import os
 import sys
 from collections.abc import Sequence
@@ -19,6 +19,7 @@ import attrs
 import trio
 
 from meshd.app.process import runtime
+from meshd.app.process.output import flush_log
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.app.settings import Logging
 from meshd.errors import MeshdError
@@ -30,6 +31,7 @@ from meshd.features.docker.capture.gateway import gateway_name, remove_gateway
 from meshd.features.docker.capture.kernel import Kernel
 from meshd.features.docker.capture.plan import EngineState
 from meshd.features.docker.capture.proxies import CLEANER_PROGRAM, LAUNCHER, ProxyContext, create_container
+from meshd.features.docker.programs import waiter
 from meshd.net.network import SocketNetwork
 from meshd.units import SECONDS
 
@@ -97,28 +99,32 @@ def find_wait_path(summaries: Sequence[Summary], project: str) -> str:
     return ""
 
 
-async def clean_up(engine: DockerEngine, firewall: Firewall, project: str) -> None:
-    """Wait until the mesh of a project is removed, and remove what its agent has left.
+async def clean_up(engine: DockerEngine, firewall: Firewall, project: str) -> str:
+    """Remove what the agent of a project has left, or else return the request that waits for its mesh.
 
     Raises:
         MeshdError, OSError: the engine or the kernel refuses.
     """
-    while path := find_wait_path(summaries := await engine.list_containers(), project):
-        await engine.attempt("POST", path, wait=math.inf)
+    summaries = await engine.list_containers()
+    if path := find_wait_path(summaries, project):
+        return path
     agents = EngineState(project=project, summaries=summaries).agents
     await trio.to_thread.run_sync(firewall.open)
     # This leaves the rules of an agent that has started in the meantime.
     await trio.to_thread.run_sync(firewall.remove_others, {rules.chain_of(each) for each in (None, *agents)})
     await remove_gateway(engine, gateway_name(project))
+    return ""
 
 
-@attrs.frozen
+@attrs.define(eq=False)
 class Cleaner:
     """The process in the container, as a ``Program``."""
 
     project: str
     socket: Path
     kernel: Kernel
+    wait_path: str = attrs.field(default="", init=False)
+    """The result of ``clean_up``."""
 
     async def run(self, deps: ProcessDependencies) -> None:
         assert isinstance(deps.network, SocketNetwork)
@@ -127,9 +133,11 @@ class Cleaner:
             while True:
                 try:
                     firewall = Firewall(rules.chain_of(self.project), deps.wall_clock, self.kernel)
-                    return await clean_up(engine, firewall, self.project)
+                    self.wait_path = await clean_up(engine, firewall, self.project)
                 except (MeshdError, OSError) as error:
                     logger.warning("the cleaner tries again", extra={"error": str(error)})
+                else:
+                    return
                 await trio.sleep(RETRY_INTERVAL)
 
     async def drain(self) -> None:
@@ -143,4 +151,9 @@ def main() -> None:
     """The arguments are the project and the socket. ``app/process/launcher.py`` calls this."""
     kernel, (project, socket) = Kernel(), sys.argv[1:]
     os.environ["XTABLES_LOCKFILE"] = str(kernel.machine_path("/run/xtables.lock"))
-    runtime.run(Cleaner(project, kernel.machine_path(socket), kernel), Logging())
+    cleaner = Cleaner(project, kernel.machine_path(socket), kernel)
+    runtime.run(cleaner, Logging())
+    if cleaner.wait_path:
+        flush_log()
+        waiting = (sys.executable, "-I", "-S", waiter.__file__, str(cleaner.socket), cleaner.wait_path)
+        os.execv(sys.executable, (*waiting, sys.executable, *sys.orig_argv[1:]))  # noqa: S606 - this Python again

@@ -8,7 +8,8 @@ import pytest
 
 from meshd.config.documents import publish
 from meshd.config.documents.source import read_entries
-from meshd.config.yaml.document import HOST_LABEL_FILE, PUBLISH_FLAG_FILE, PUBLISHED_ANNOTATION
+from meshd.config.yaml.annotations import PUBLISHED_ANNOTATION
+from meshd.config.yaml.document import HOST_LABEL_FILE, PUBLISH_FLAG_FILE
 from meshd.config.yaml.loader import Loader
 from meshd.control.sources.sidecars import workloads
 from meshd.protocol.messages.proxy import ContainerPort

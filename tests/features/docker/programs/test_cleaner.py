@@ -28,21 +28,18 @@ OTHER_AGENT = container("other", {ROLE: "agent", COMPOSE_PROJECT: "blog"})
     ],
 )
 async def test_the_rules_stay_while_a_container_needs_them(tmp_path, containers, awaited):
-    async def attempt(method, path, **_):
-        if method == "POST":
-            assert machine.nftables
-            ended.append(path.split("/")[2])
-            assert ("condition=removed" in path) == (ended[-1] != "db")
-
     machine, ended = FakeMachine(tmp_path), []
     stopped = Firewall(chain_of("shop"), float, machine)
     stopped.start()
     stopped.leave(Hold(bridges=frozenset({"br-b0"})))
-    engine = AsyncMock(attempt=attempt, inspect=AsyncMock(return_value=container("gateway", {OWNER: ""})))
+    engine = AsyncMock(inspect=AsyncMock(return_value=container("gateway", {OWNER: ""})))
     engine.list_containers.side_effect = lambda: (
         state_of(*(each for each in containers if each.id not in ended)).summaries
     )
-    await clean_up(engine, Firewall(chain_of("shop"), float, machine), "shop")
+    while path := await clean_up(engine, Firewall(chain_of("shop"), float, machine), "shop"):
+        assert machine.nftables
+        ended.append(path.split("/")[2])
+        assert ("condition=removed" in path) == (ended[-1] != "db")
     assert (ended, machine.nftables, "MESHD" in machine.saved()) == (awaited, {}, False)
     engine.remove.assert_awaited_once_with("gateway")
 

@@ -1,0 +1,12 @@
+"""The annotations that meshd writes on the resources of published sites. Pure."""
+
+SHARED_GATEWAY_ANNOTATION = "meshd.dev/shared-gateway"
+"""On routes of `meshd publish` at a user's Gateway. They count as written, so a rule for all requests follows them."""
+PUBLISHED_ANNOTATION = "meshd.dev/published"
+"""From ``meshd publish``: on a VirtualService ``SITE=SERVICE:PORT`` for each site, and on a Password its site."""
+SERVICE_ANNOTATION = "meshd.dev/service"
+"""On a Password: ``SERVICE[:PORT][/PREFIX]``, whose other routes it covers. Its own site strips the prefix."""
+OWN_PASSWORD_ANNOTATION = "meshd.dev/own-password"  # noqa: S105 - the name of an annotation
+"""On a VirtualService of ``meshd publish``: each ``HOST[/PATH]`` that the passwords of other sites do not cover."""
+REDIRECT_CODE_ANNOTATION = "meshd.dev/https-redirect-code"
+"""On a Gateway: the status for ``httpsRedirect``. After Istio's 301, clients repeat a POST as a GET."""
