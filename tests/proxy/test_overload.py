@@ -20,6 +20,7 @@ from tests.support.builders.snapshots import HELLO, A, B, cluster, forward, gate
 from tests.support.fakes.backends import answer, read_body
 from tests.support.fakes.http2 import POST, Peer
 from tests.support.mesh.engine import MEMORY_LIMITS, MIB, FakeMemory, RunningProxy
+from tests.support.mesh.overload import hang, hold
 
 
 async def start_overloaded(nursery, snapshot):
@@ -53,22 +54,6 @@ async def test_requests_are_refused_and_taken_again(nursery, autojump_clock, htt
 def two_teams():
     routes = route(forward("a"), "/a"), route(forward("b"), "/b")
     return gateway(*routes, endpoints={"a": [A], "b": [A]})
-
-
-async def hang(stream, received):
-    if stream.request.target.endswith(b"stream"):
-        await stream.respond(ResponseHead(200, length=None), end=False)
-    if len(stream.request.target) > 2:
-        await trio.sleep_forever()
-    await stream.respond(ResponseHead(200, length=0), end=True)
-
-
-async def hold(proxy, target, count):
-    connections = []
-    for _ in range(count):
-        connections.append(await proxy.connect(b"GET %b HTTP/1.1\r\nhost: x\r\n\r\n" % target if target else b"GET"))
-        await trio.sleep(0.02)
-    return connections
 
 
 def burst(streams):

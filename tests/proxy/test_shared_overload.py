@@ -9,9 +9,9 @@ from meshd.errors import ConnectionLost
 from meshd.net.owners import process_problems
 from meshd.proxy.downstream.monitor import OverloadMonitor
 from meshd.proxy.limits import ProxyLimits
-from tests.proxy.test_overload import hang, hold
 from tests.support.builders.snapshots import A, forward, gateway, route
 from tests.support.mesh.engine import MIB, FakeMemory, RunningProxy
+from tests.support.mesh.overload import hang, hold
 
 TEAMS = "abcdefgh"
 
