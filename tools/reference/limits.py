@@ -142,6 +142,17 @@ The control plane does the same. This needs Linux.
 
 During a burst, the proxy turns to other work after about 512 new streams of one HTTP/2 connection, and after 32 new connections to one cluster.
 
+### Sidecars in one process
+
+The sidecars of [one process](../concepts/threat-model.md#sidecars-in-one-process) share its memory budget and its file descriptors.
+Each may use what the others leave, and at least as much as any other keeps.
+The rules above then apply to its share, so a quiet sidecar keeps serving while a busy one refuses requests.
+The limit `memory` is for the whole process. All other limits apply to each sidecar.
+
+They also share one CPU, without shares, so a busy sidecar delays the others.
+When the process has used over 80 % of a CPU for half a minute, `meshd check` warns and names the busiest sidecar.
+In Docker, give that service [its own process](compose.md#where-sidecars-run).
+
 ### Other shared pools
 
 In the following pools, one user may hold at most eight times as much as is still free.
