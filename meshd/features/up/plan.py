@@ -117,7 +117,8 @@ def control_command(layout: Layout) -> Command:
 
 def proxies_command(layout: Layout) -> Command:
     """The command line of the process with the gateway and the sidecars."""
-    return (*PYTHON, _LOADER, "meshd.features.up.proxies", str(layout.runtime), str(layout.gateway))
+    arguments = (layout.runtime, layout.gateway, len(layout.entries))
+    return (*PYTHON, _LOADER, "meshd.features.up.proxies", *map(str, arguments))
 
 
 def application_command(entry: Entry) -> Command:

@@ -1,6 +1,7 @@
 """The process with the gateway and all sidecars of ``meshd up``. The applications are its children.
 
-Its arguments are the runtime directory of the mesh and the gateway's address. ``orders.py`` has its messages.
+Its arguments are the runtime directory of the mesh, the gateway's address and the number of lines. ``orders.py`` has its
+messages.
 
 The launcher has a process of its own, so that Ctrl-Z or a flood of output stops no traffic, and Ctrl-C ends a proxy that
 hangs. If one of the two is killed, the other one stops the applications.
@@ -55,6 +56,8 @@ class Proxies:
     """The runtime directory."""
     control: ControlAccess
     gateway: Address
+    first_orders: int
+    """The number of sidecars at the start."""
 
     async def run(self, group: GroupProgram) -> None:
         """Run until cancelled.
@@ -64,9 +67,13 @@ class Proxies:
             ConnectionLost: the process has too many open files for an order.
         """
         with closing(Channel(socket.socket(fileno=os.dup(STDIN)))) as orders:
+            # Each sidecar that joins later than the others makes all of them apply another configuration.
+            first = [await orders.receive() for _ in range(self.first_orders)]
             # The end of the gateway ends the process.
             async with trio.open_nursery() as proxies_nursery:
                 proxies_nursery.start_soon(self._run_gateway, group)
+                for order in filter(None, first):
+                    proxies_nursery.start_soon(self._serve, group, order)
                 while message := await orders.receive():
                     proxies_nursery.start_soon(self._serve, group, message)
 
@@ -160,5 +167,5 @@ def _write_log(name: str, line: str) -> None:
 def main() -> None:
     """Run until a signal stops it. It waits for the control plane, so that both load their modules at the same time."""
     mesh = Path(sys.argv[1])
-    proxies = Proxies(mesh, project_access(mesh), Address.parse(sys.argv[2]))
+    proxies = Proxies(mesh, project_access(mesh), Address.parse(sys.argv[2]), int(sys.argv[3]))
     runtime.run(GroupProgram(proxies.run, RELIEF), LOGGING)
