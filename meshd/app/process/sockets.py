@@ -7,6 +7,7 @@ import os
 import shutil
 import subprocess
 from collections.abc import Collection, Mapping
+from functools import cache
 from pathlib import Path
 from typing import Final
 
@@ -51,7 +52,7 @@ class ProcSockets:
         """The name of the program that had this port at the last search; "" if it is unknown."""
         wanted = {inode for inode, each in self._listeners.items() if each.port == address.port}
         with contextlib.suppress(OSError):
-            for pid in sorted(await self._tree.search()):
+            for pid in sorted(await self._tree.current_pids()):
                 if wanted & _open_sockets(_descriptors([pid])):
                     return os.fsdecode(Path(f"/proc/{pid}/comm").read_bytes()).strip()  # noqa: ASYNC240 - no disk
         return ""
@@ -122,6 +123,7 @@ def parse_lsof(output: str) -> frozenset[Address]:
     return frozenset(addresses)
 
 
+@cache
 def select_search() -> type[ProcSockets | LsofSockets]:
     """The search that works on this system.
 
