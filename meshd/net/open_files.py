@@ -28,10 +28,15 @@ def current_limit() -> int:
     return UNLIMITED if soft == resource.RLIM_INFINITY else soft
 
 
+def highest_limit() -> int:
+    """The limit after ``raise_limit``."""
+    hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    return max(current_limit(), MACOS_OPEN_MAX) if hard == resource.RLIM_INFINITY else hard
+
+
 def raise_limit() -> None:
     """Raise the limit as far as the system allows. Child processes inherit it."""
-    hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
-    _set_soft_limit(max(current_limit(), MACOS_OPEN_MAX) if hard == resource.RLIM_INFINITY else hard)
+    _set_soft_limit(highest_limit())
 
 
 def restore_limit() -> None:

@@ -39,6 +39,7 @@ from meshd.features.up.runner.session import Session, advertise, run_launcher
 from meshd.features.up.server import Server
 from meshd.features.up.supervisor import Supervisor
 from meshd.internals.switch import without_settings
+from meshd.net import open_files
 from meshd.net.address import Address
 from meshd.net.owners import run_job
 from meshd.streams import wait_for_readers
@@ -59,6 +60,7 @@ def run(settings: UpSettings) -> int:
         _join_running_mesh(settings)
     entries = files.read_procfile(settings.procfile or files.find_procfile())
     started = plan.select_entries(entries, settings.excluded)
+    plan.check_open_files(len(entries), len(started), open_files.highest_limit())
     files.check_store()
     _check_command(settings.command, [entry.name for entry in entries])
     env_files = tuple(map(str, settings.env_files))

@@ -1,12 +1,10 @@
 """The messages between the launcher and the process with its proxies (``proxies.py``). Pure.
 
-Each ``Order`` comes with a socket for its ``Notice``s.
-
-* An order on the standard input of that process starts a sidecar. It also brings the application's input and output.
-  A notice follows for each start of the application, and one with the exit code after the end of the sidecar.
-* An order on the socket of a sidecar replaces its application. It gets a notice with a problem, or an empty one when the
-  old application has ended. The launcher then prepares the terminal and disconnects, and the new application starts.
-  Without a notice, the sidecar is starting or ends.
+* An ``Order`` on the standard input of that process starts a sidecar. It comes with a socket for that sidecar, and with
+  the application's input and output. The sidecar sends ``started`` for each application, and ``exited`` at its own end.
+* An ``Order`` on the socket of a sidecar replaces its application. The reply is ``stopped`` when the old one has ended.
+  The launcher then prepares the terminal and sends an empty message, and the new application starts. The reply is
+  ``refused`` if the old one continues, and ``idle`` while the sidecar starts or ends.
 
 All proxies log to standard error, and each line begins with the name of its proxy and ``NAME_END``.
 """
@@ -15,7 +13,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Sequence
-from typing import Final, NamedTuple
+from typing import Final, Literal, NamedTuple
 
 GATEWAY_NAME: Final = "_gateway"
 """The name of a sidecar is that of its service, which has no underscore."""
@@ -32,8 +30,9 @@ class Order(NamedTuple):
 class Notice(NamedTuple):
     """What has become of an order."""
 
+    event: Literal["started", "exited", "stopped", "refused", "idle"]
     pid: int = 0
-    code: int | None = None
+    code: int = 0
     problem: str = ""
 
 

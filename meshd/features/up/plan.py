@@ -32,6 +32,11 @@ RELEASE_SERVICE: Final = "release"
 COMMAND_SERVICE: Final = "tests"
 """The identity of the command after ``--``."""
 
+FILES_PER_SIDECAR: Final = 16
+"""The open files of a sidecar without requests, beside its port for each line (measured: 14)."""
+OTHER_FILES: Final = 128
+"""Those of the gateway and the process, and a few connections."""
+
 PYTHON: Final = (sys.executable, "-P", "-m")
 """Without ``-P``, a file of the project could replace a module of meshd or Python."""
 _LOADER: Final = "meshd.app.process.launcher"
@@ -108,6 +113,16 @@ def wanted_ports(entries: Sequence[Entry], variables: Mapping[str, str]) -> dict
         port = int(text) + index * PORT_STEP
         ports[service] = port if port <= MAX_PORT else FIRST_PORT
     return ports
+
+
+def check_open_files(lines: int, sidecars: int, limit: int) -> None:
+    """Refuse a Procfile whose sidecars do not fit into one process. Raises StartError."""
+    needed = sidecars * (lines + FILES_PER_SIDECAR) + OTHER_FILES
+    if needed > limit:
+        raise StartError(
+            f"the sidecars of {sidecars} lines need {needed} open files, but the hard limit is {limit}:"
+            " raise it (`ulimit -Hn` shows it, and /etc/security/limits.conf sets it), or leave out lines with --except"
+        )
 
 
 def control_command(layout: Layout) -> Command:

@@ -10,7 +10,7 @@ import contextlib
 import math
 import os
 import socket
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -22,7 +22,7 @@ from meshd.children import wait_exit
 from meshd.errors import ConnectionLost, StartError
 from meshd.features.up import plan
 from meshd.features.up.lines import OwnAddress, format_record, is_notable, own_address
-from meshd.features.up.orders import GATEWAY_NAME, NAME_END, Order, decode_notice, encode
+from meshd.features.up.orders import GATEWAY_NAME, NAME_END, Notice, Order, decode_notice, encode
 from meshd.features.up.output import LineReader, Output, open_terminal
 from meshd.features.up.plan import RELEASE_SERVICE, Layout
 from meshd.features.up.procfile import Entry
@@ -87,11 +87,12 @@ class Sidecar:
 
     name: str
     log: ProcessLog
-    channel: Channel | None = None
-    """It takes the orders for restarts. None until the sidecar is ordered."""
+    channel: Channel
     code: int | None = None
     """The exit code of the application, as a shell reports it; None while the sidecar runs."""
     _has_ended: trio.Event = attrs.field(factory=trio.Event, init=False)
+    _reply: Notice = attrs.field(default=Notice("idle"), init=False)
+    _has_reply: trio.Event = attrs.field(factory=trio.Event, init=False)
 
     @contextlib.asynccontextmanager
     async def stop_application(self, entry: Entry) -> AsyncIterator[None]:
@@ -101,21 +102,28 @@ class Sidecar:
             ConnectionLost: the sidecar is starting, or ends.
             StartError: a file with variables is invalid, so the application continues.
         """
-        if self.channel is None:
-            raise ConnectionLost("the sidecar is starting")
-        with contextlib.closing(await _send_order(self.channel, entry)) as notices:
-            message = await notices.receive()
-            if message is None:
-                raise ConnectionLost("the sidecar runs no application")
-            notice = decode_notice(message.data)
-            if notice.code is not None:
-                raise StartError(notice.problem, exit_code=notice.code)
+        self._has_reply = trio.Event()
+        await self.channel.send(_encode_order(entry))
+        if self.code is None:
+            await self._has_reply.wait()
+        if self._reply.event == "refused":
+            raise StartError(self._reply.problem, exit_code=self._reply.code)
+        if self._reply.event != "stopped":
+            raise ConnectionLost("the sidecar runs no application")
+        try:
             yield
+        finally:
+            await self.channel.send(b"")
 
-    def note_exit(self, code: int) -> None:
-        """Call this after the last output."""
-        self.code = code
-        self._has_ended.set()
+    def note_reply(self, notice: Notice) -> None:
+        """Handle any notice but ``started``. The application's last output must come before ``exited``."""
+        self._reply = notice
+        self._has_reply.set()
+        if notice.event == "exited":
+            if notice.problem:
+                self.log.handle_line(notice.problem)
+            self.code = notice.code
+            self._has_ended.set()
 
     async def wait_exit(self) -> int:
         """The exit code. If the process with the proxies ends first, there is none, and the whole run ends."""
@@ -124,15 +132,8 @@ class Sidecar:
         return self.code
 
 
-async def _send_order(orders: Channel, entry: Entry, streams: Sequence[int] = ()) -> Channel:
-    """Returns the channel with its notices, which the caller closes. Raises ConnectionLost."""
-    order = Order(entry.service, plan.application_command(entry))
-    ours, theirs = socket.socketpair()
-    with theirs, contextlib.ExitStack() as unless_sent:
-        unless_sent.enter_context(ours)
-        await orders.send(encode(order), (theirs.fileno(), *streams))
-        unless_sent.pop_all()
-    return Channel(ours)
+def _encode_order(entry: Entry) -> bytes:
+    return encode(Order(entry.service, plan.application_command(entry)))
 
 
 @attrs.define(eq=False)
@@ -224,27 +225,29 @@ class Starter:
         terminal.reset()
         report = partial(self.output.report, subject=entry.name)
         log = self._logs[entry.service] = ProcessLog(entry.name, report, lambda: False, verbose=self.verbose)
-        sidecar = Sidecar(f"the sidecar of {entry.name}", log)
-        self.output_nursery.start_soon(self._follow_sidecar, sidecar, entry, terminal)
+        ours, theirs = socket.socketpair()
+        sidecar = Sidecar(f"the sidecar of {entry.name}", log, Channel(ours))
+        self.output_nursery.start_soon(self._follow_sidecar, sidecar, theirs, entry, terminal)
         return sidecar
 
-    async def _follow_sidecar(self, sidecar: Sidecar, entry: Entry, terminal: LineTerminal) -> None:
+    async def _follow_sidecar(
+        self, sidecar: Sidecar, theirs: socket.socket, entry: Entry, terminal: LineTerminal
+    ) -> None:
         assert self._orders is not None
+        # macOS can destroy a socket that its sender closes before it arrives.
         # The supervisor reports the end of the process with the proxies.
-        with contextlib.suppress(ConnectionLost):
+        with theirs, contextlib.closing(sidecar.channel), contextlib.suppress(ConnectionLost):
             async with self._orders_lock:
-                sidecar.channel = await _send_order(self._orders, entry, (terminal.stdin, terminal.stdout))
-            with contextlib.closing(sidecar.channel) as notices:
-                while message := await notices.receive():
-                    notice = decode_notice(message.data)
-                    if notice.code is None:
-                        self.children.applications[entry.service] = notice.pid
-                        continue
+                await self._orders.send(_encode_order(entry), (theirs.fileno(), terminal.stdin, terminal.stdout))
+            while sidecar.code is None and (message := await sidecar.channel.receive()):
+                notice = decode_notice(message.data)
+                if notice.event == "started":
+                    self.children.applications[entry.service] = notice.pid
+                    continue
+                if notice.event == "exited":
                     self.children.applications.pop(entry.service, None)
                     terminal.reader.flush()
-                    if notice.problem:
-                        sidecar.log.handle_line(notice.problem)
-                    sidecar.note_exit(notice.code)
+                sidecar.note_reply(notice)
 
     def _follow_log(self, name: str, child: Child, on_line: Callable[[str], None]) -> Process:
         assert child.stderr is not None

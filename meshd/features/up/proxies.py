@@ -97,7 +97,7 @@ class Proxies:
             stack.callback(os.close, stdin)
             stack.callback(os.close, stdout)
             launcher = stack.enter_context(closing(Channel(socket.socket(fileno=sock))))
-            end = Notice(code=1, problem="a bug in meshd has ended the sidecar")
+            end = Notice("exited", code=1, problem="a bug in meshd has ended the sidecar")
             with Contained(Owner.RESOURCE, f"the sidecar {order.service}"):
                 end = await self._run_sidecar(group, order, launcher, stdin, stdout)
             await _send(launcher, end)
@@ -127,27 +127,37 @@ class Proxies:
             os.environ,
             stdin=stdin,
             stdout=stdout,
-            note_start=lambda pid: _send(launcher, Notice(pid)),
+            note_start=lambda pid: _send(launcher, Notice("started", pid)),
         )
         restarts = partial(_serve_restarts, runner, launcher)
         error = await group.run_proxy(order.service, runner, _output_of(order.service), jobs=(restarts,))
-        return Notice(code=runner.code) if error is None else _describe_failure(error)
+        return Notice("exited", code=runner.code) if error is None else _describe_failure(error)
 
 
-async def _serve_restarts(runner: ApplicationRunner, orders: Channel) -> None:
+async def _serve_restarts(runner: ApplicationRunner, launcher: Channel) -> None:
     with suppress(ConnectionLost):
-        while message := await orders.receive():
-            with closing(Channel(socket.socket(fileno=message.descriptors[0]))) as launcher, suppress(ConnectionLost):
-                try:
-                    async with runner.replace(decode_order(message.data).command):
-                        await launcher.send(encode(Notice()))
-                        await launcher.receive()
-                except ConfigError as error:
-                    await launcher.send(encode(_describe_failure(error)))
+        while message := await launcher.receive():
+            contained = Contained(Owner.REQUEST, "a restart")
+            with contained:
+                await _restart(runner, decode_order(message.data), launcher)
+            if contained.error is not None:
+                await _send(launcher, Notice("refused", code=1, problem="a bug in meshd has ended the restart"))
+
+
+async def _restart(runner: ApplicationRunner, order: Order, launcher: Channel) -> None:
+    try:
+        async with runner.replace(order.command):
+            await _send(launcher, Notice("stopped"))
+            await launcher.receive()
+    except ConnectionLost:
+        await _send(launcher, Notice("idle"))
+    except ConfigError as error:
+        await _send(launcher, Notice("refused", code=error.exit_code, problem=str(error)))
 
 
 def _describe_failure(error: MeshdError) -> Notice:
-    return Notice(code=error.exit_code if isinstance(error, ConfigError | StartError) else 1, problem=str(error))
+    code = error.exit_code if isinstance(error, ConfigError | StartError) else 1
+    return Notice("exited", code=code, problem=str(error))
 
 
 async def _send(launcher: Channel, notice: Notice) -> None:

@@ -15,7 +15,16 @@ from meshd.app.process.sockets import select_search
 from meshd.app.process.tree import ProcessTree, read_proc
 from tests.support.system.http import status_and_text
 from tests.support.system.ports import free_port
-from tests.support.system.programs import Program, answering, finished, needs_linux, run_command, running, until
+from tests.support.system.programs import (
+    Program,
+    answering,
+    environment,
+    finished,
+    needs_linux,
+    run_command,
+    running,
+    until,
+)
 
 pytestmark = pytest.mark.slow
 
@@ -130,7 +139,9 @@ def test_one_process_has_the_proxies_and_an_application_gets_nothing_of_it(tmp_p
             assert re.search(rf"^{name}\.", status, re.MULTILINE), status
             assert up.text.count(f"| {name}: starting the application") == 1
         assert up.run_meshd("reload", str(proxies))[0] == 0
-        assert up.run_meshd("proxy-config", "listeners", "one")[0] == 0
+        with running(tmp_path, "tap", "one") as one, running(tmp_path, "tap", str(proxies)) as every:
+            one.wait_for("watching 1 proxy")
+            every.wait_for("watching 3 proxies")
 
 
 def test_the_end_of_one_line_leaves_the_connections_of_the_others(tmp_path):
@@ -193,6 +204,15 @@ def test_no_application_outlives_the_process_with_the_proxies(tmp_path, number):
             until(lambda: not processes.pids())
         finally:
             processes.send_signal(signal.SIGKILL)
+
+
+@pytest.mark.parametrize(("limit", "code"), [(320, 7), (319, 78)])
+def test_the_limit_of_open_files_that_up_asks_for_is_enough(tmp_path, limit, code):
+    write_procfile(tmp_path, **{f"job{number}": "sleep 600" for number in range(8)})
+    script = f'ulimit -n {limit}; exec "$0" -P -m meshd {" ".join(UP)} -- sh -c "exit 7"'
+    result = run_command(["sh", "-c", script, sys.executable], cwd=tmp_path, env=environment(tmp_path))
+    assert (result.returncode, "Too many" in result.stderr) == (code, False), result.stderr
+    assert ("need 320 open files" in result.stderr) == (code == 78)
 
 
 def test_a_launcher_without_standard_input(tmp_path):
