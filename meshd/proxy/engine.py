@@ -63,10 +63,6 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger(__name__)
 
-SWITCHES_PER_COLLECTION = 64
-"""A garbage collection pauses all requests, so it waits until replaced configurations hold a few megabytes."""
-
-
 FLUSH_TIMEOUT = 1.0
 """Seconds for sending the data of the last exchanges to collectors. The access log has the same time
 (``app/proxy/lifecycle.py``)."""
@@ -124,8 +120,6 @@ class Engine:
         """The listeners of the configuration that have no socket."""
         self._failed_parts = FailedParts(deps.report_problem)
         self.draining = False
-        self._switches = 0
-        """The number of new configurations so far."""
         self._ended = trio.Event()
 
     def _create_runtime(self) -> Runtime:
@@ -198,7 +192,7 @@ class Engine:
         old_secrets = () if self.config is None else self.config.snapshot.secrets
         if prepared.equivalent is None:
             self._switch(prepared)
-            self._free_old_configurations()
+            self._monitor.free_old_configurations()
         else:
             self._change_version(prepared, prepared.equivalent)
         snapshot = self._context.config.snapshot
@@ -274,12 +268,6 @@ class Engine:
             _log.info("listening now", extra={"listeners": ",".join(sockets.opened)})
         self._report_failures(config, sockets)
         return bool(sockets.opened)
-
-    def _free_old_configurations(self) -> None:
-        """Their filter chains have reference cycles, and a proxy leaves too little other garbage to start a collection."""
-        self._switches += 1
-        if self._switches % SWITCHES_PER_COLLECTION == 0:
-            self.deps.memory.shrink()
 
     def running_part(self, snapshot: Snapshot) -> Snapshot:
         """The committed snapshot for another data plane, without the failed parts. Usually it is the same object."""

@@ -285,7 +285,7 @@ async def test_a_bug_while_reading_does_not_end_the_proxy(
     control: RunningControl, monkeypatch: pytest.MonkeyPatch, sidecar: RunningAgent
 ) -> None:
 
-    def broken(*_: object) -> object:
+    def broken(*_: object, **__: object) -> object:
         raise ZeroDivisionError
 
     monkeypatch.setattr(decoder, "decode", broken)

@@ -376,7 +376,7 @@ async def test_what_is_equal_is_taken_over_as_it_is(nursery, autojump_clock):
 
 
 async def test_replaced_configurations_are_collected(nursery, monkeypatch):
-    monkeypatch.setattr("meshd.proxy.engine.SWITCHES_PER_COLLECTION", 3)
+    monkeypatch.setattr("meshd.proxy.downstream.monitor.SWITCHES_PER_COLLECTION", 3)
     collections = []
     proxy = await RunningProxy.start(nursery, memory=Memory(used=int, shrink=lambda: collections.append(1)))
     for port in range(80, 87):

@@ -1,6 +1,7 @@
 """The engines of one process share its memory and file descriptors, and the one that uses most is refused."""
 
 import sys
+from itertools import pairwise
 
 import pytest
 import trio
@@ -9,7 +10,7 @@ from meshd.errors import ConnectionLost
 from meshd.net.owners import process_problems
 from meshd.proxy.downstream.monitor import OverloadMonitor
 from meshd.proxy.limits import ProxyLimits
-from tests.support.builders.snapshots import A, forward, gateway, route
+from tests.support.builders.snapshots import HELLO, A, forward, gateway, route
 from tests.support.mesh.engine import MIB, FakeMemory, RunningProxy
 from tests.support.mesh.overload import hang, hold
 
@@ -106,3 +107,15 @@ async def test_idle_clients_of_one_sidecar_make_room_for_another(start, autojump
         await trio.sleep(1.1)
     assert max(first.engine.open_connections(), second.engine.open_connections()) <= 36
     assert [(await proxy.get("/a")).status for proxy in (first, second)] == [200, 200]
+
+
+@pytest.mark.slow
+async def test_the_engines_do_not_all_collect_after_the_same_change(start, autojump_clock):
+    machine = FakeMemory()
+    proxies = await start(5, ProxyLimits(), machine)
+    collections = [0]
+    for _ in range(64):
+        for proxy in proxies:
+            proxy.apply(HELLO)
+        collections.append(machine.shrunk)
+    assert max(after - before for before, after in pairwise(collections)) == 1

@@ -48,6 +48,10 @@ FAST_INTERVAL = 0.1
 LOG_INTERVAL = 10.0
 PAUSE_FACTOR = 10
 """After a count or a garbage collection, the next one waits this many times as long as it took."""
+SWITCHES_PER_COLLECTION = 64
+"""A garbage collection pauses all requests, so it waits until replaced configurations hold a few megabytes."""
+SWITCHES_PER_FURTHER_ENGINE = 8
+"""Each engine makes that pause longer, and most changes reach them all."""
 
 
 def _next_count_time(began: float) -> float:
@@ -83,6 +87,8 @@ class OverloadMonitor:
         """Until then, the sizes of the last count replace a new one."""
         self._max_reserved = 0.0
         """Reservations above this may exceed the budget, so they cannot wait for the next count."""
+        self._switches = 0
+        """The new configurations since the last collection for them."""
         self._peak_size = 0
         """The most bytes of work since memory was last returned to the system."""
 
@@ -100,8 +106,18 @@ class OverloadMonitor:
 
     def _adopt_limits(self) -> None:
         self.limit = min((load.memory_limit for load in self._loads if load.memory_limit), default=0)
-        idle_files = ENGINE_FILES * max(0, len(self._loads) - 1)
+        idle_files = ENGINE_FILES * self._further_engines()
         self.max_sockets = max(self._all_sockets // 2, self._all_sockets - idle_files)
+
+    def free_old_configurations(self) -> None:
+        """An engine has a new one. Filter chains have reference cycles, and other garbage rarely starts a collection."""
+        self._switches += 1
+        if self._switches >= SWITCHES_PER_COLLECTION + SWITCHES_PER_FURTHER_ENGINE * self._further_engines():
+            self._switches = 0
+            self._memory.shrink()
+
+    def _further_engines(self) -> int:
+        return max(0, len(self._loads) - 1)
 
     # Checking.
 
@@ -227,7 +243,7 @@ class OverloadMonitor:
         return sum(size_of() for load in self._loads for size_of in load.child_memory)
 
     def _further_engines_size(self) -> int:
-        return ENGINE_SIZE * max(0, len(self._loads) - 1)
+        return ENGINE_SIZE * self._further_engines()
 
     def resident_size(self) -> int:
         """The resident bytes of the process and its children."""
