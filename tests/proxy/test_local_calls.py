@@ -170,7 +170,7 @@ async def test_a_captured_call_has_its_destination(sidecars):
 
 
 @needs_linux
-@pytest.mark.parametrize("size", [1, 300_000, 5_000_000])
+@pytest.mark.parametrize("size", [1, 300_000, pytest.param(5_000_000, marks=pytest.mark.slow)])
 @pytest.mark.parametrize("order", [1, -1])
 async def test_greetings_half_closes_and_large_transfers(sidecars, size, order):
     first, second = (await sidecars.open(b"" if order < 0 else b"\0"))[::order]
