@@ -11,6 +11,7 @@ import trio
 from meshd.errors import ProtocolError
 from meshd.net.http.h1.client import H1ClientConnection
 from meshd.net.http.headers import RequestHead
+from meshd.net.local import tls as local_tls
 from meshd.net.memory import MemoryConnection, memory_pair
 from tests.robustness.chaos.simulation.checks import has_succeeded
 from tests.robustness.chaos.simulation.generation import generate
@@ -57,10 +58,13 @@ def test_seeds_on_sockets(seeds):
 
 @needs_linux
 @pytest.mark.slow
-@pytest.mark.parametrize("seeds", [range(80, 104), *more_ranges(200)], ids=range_id)
-def test_seeds_in_one_process(seeds):
-    chains = [seed for seed in seeds if len(generate(seed).setup.chain) > 1]
-    check_seeds(chains, sockets=True, shared=True)
+@pytest.mark.parametrize("count", [16, pytest.param(200, marks=pytest.mark.long)])
+def test_seeds_in_one_process(count, monkeypatch):
+    handshakes, secure = [], local_tls._secure
+    monkeypatch.setattr(local_tls, "_secure", lambda *arguments: handshakes.append(secure(*arguments)))
+    seeds = (seed for seed in itertools.count() if len(generate(seed).setup.chain) > 1)
+    check_seeds(list(itertools.islice(seeds, count)), sockets=True, shared=True)
+    assert len(handshakes) > count
 
 
 def seeds_with_tcp_reuse(first, count):
