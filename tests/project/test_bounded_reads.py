@@ -25,9 +25,8 @@ UNLIMITED = {
     "capture/node/status.py": 1,
     "control/discovery.py": 1,
     "net/access.py": 1,
-    "net/dns/client.py": 1,
-    "net/dns/resolver.py": 1,
     "net/linux.py": 4,
+    "net/namespace.py": 1,
     "policy/adapters/process.py": 1,
     # Files of the package.
     "features/up/demo/bookinfo.py": 1,
@@ -39,6 +38,8 @@ UNLIMITED = {
     "internals/compiled.py": 1,
     "policy/lua/sandbox.py": 2,
     # What meshd has written itself.
+    "features/docker/capture/log_files.py": 1,
+    "features/docker/programs/proxy.py": 1,
     "features/up/demo/launcher.py": 2,
     "features/up/demo/processes.py": 1,
     "features/up/checkouts.py": 1,
