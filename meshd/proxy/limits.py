@@ -43,7 +43,7 @@ class ProxyLimits:
     use the most memory (503, flag OM). With 0, the limit is 90 % of that of the container or systemd unit (its cgroup),
     if that has one."""
     h2_window_budget: int = 32 * MIB
-    """Bytes by which the HTTP/2 streams of one process may enlarge their windows together. A window grows up to 16 MiB
+    """Bytes by which the HTTP/2 streams of one proxy or worker may enlarge their windows together. A window grows up to 16 MiB
     if the sender is at least 5 ms away and the receiver keeps up, and shrinks when the receiver gets slower. No window
     grows while ``memory`` is low. The default allows 320 MB/s at a round trip of 100 ms. 0: no window grows."""
     sniff_timeout: float = 15 * SECONDS

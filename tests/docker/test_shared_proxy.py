@@ -121,6 +121,20 @@ def test_containers_that_docker_keeps_apart_cannot_call_each_other(engine):
     engine.until(call("shop", "db"), "^db$")
 
 
+@pytest.mark.parametrize(("ports", "expected"), [("--dport 80", "failed"), ("--syn ! --dport 80", "^db$")])
+def test_a_firewall_rule_for_one_port_keeps_its_effect(engine, ports, expected):
+    rule = f"FORWARD -t mangle -d {address_of(engine, 'db', 'back')} -p tcp {ports} -j DROP"
+    engine.until(call("shop", "db"), "^db$")
+    engine.run(f"iptables -I {rule}")
+    try:
+        # An open connection ends within this time.
+        engine.run("sleep 31")
+        assert re.search(expected, engine.run(call("shop", "db", 5)))
+    finally:
+        engine.run(f"iptables -D {rule}")
+    engine.until(call("shop", "db"), "^db$")
+
+
 def test_an_ended_container_leaves_no_socket_behind(engine):
     def held_networks():
         """Unlike the number of descriptors, this does not depend on spare sockets."""

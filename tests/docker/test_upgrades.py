@@ -121,8 +121,10 @@ def test_a_canary_release_continues_through_an_upgrade_and_a_rollback(tmp_path):
             check("instance-stopped")
 
             switch(engine, earlier)
+            engine.run(commands_of("install/upgrade.md", "role=proxy"))
+            assert_versions(engine, v1_1_sidecar=LAST_VERSION, v2_1_sidecar=LAST_VERSION, v3_1_sidecar=LAST_VERSION)
             wait_mesh(LAST_VERSION)
-            check("gateway-replaced")
+            check("sidecars-replaced")
 
 
 def site(name, version, page="index.html"):

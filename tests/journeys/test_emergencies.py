@@ -41,7 +41,7 @@ SECRET = re.compile(rb"BEGIN [A-Z ]*PRIVATE KEY-----[^-]+|(?:local|meshd1\.\w+|m
     "failed", ["store", "store and saved roots", pytest.param("compiler", marks=pytest.mark.slow), "download"]
 )
 async def test_a_ban_needs_no_configuration(mesh: Mesh, monkeypatch, failed) -> None:
-    def fail(*_):
+    def fail(*_, **__):
         raise ConfigError("failed")
 
     theirs = make_ca("theirs", not_before=mesh.wall_clock() - DAYS)

@@ -16,7 +16,7 @@ import pytest
 import trio
 import trio.testing
 
-from meshd.errors import ConnectionLost, MeshdError
+from meshd.errors import ConnectionLost, IdentityError, MeshdError
 from meshd.net.address import Address
 from meshd.net.handover import TransferableResources
 from meshd.net.http.headers import ResponseHead
@@ -27,13 +27,14 @@ from meshd.net.local.listeners import LocalListeners, LocalPorts
 from meshd.net.network import SocketNetwork
 from meshd.net.tcp import is_local
 from meshd.proxy.downstream import tcp
+from meshd.proxy.tls.provider import MeshTls
 from tests.support.builders.pki import make_crl
 from tests.support.builders.resources import resource
 from tests.support.builders.tls import CA, OTHER_CA, issue
 from tests.support.fakes.backends import FakeUpstream, answer
 from tests.support.fakes.connections import LOOPBACK, open_sockets, receive_all, receive_exactly, until
 from tests.support.mesh.engine import EPOCH
-from tests.support.mesh.sidecars import LoopbackMesh
+from tests.support.mesh.sidecars import REVIEWS, LoopbackMesh
 from tests.support.mesh.tcp_pair import (
     DENY,
     HOSTS,
@@ -127,7 +128,7 @@ async def test_both_sides_log_and_count_a_call_as_mutual_tls(sidecars, handshake
     for _ in range(3):
         await sidecars.call()
     await sidecars.wait_closed()
-    assert len(handshakes) == 1
+    assert len(handshakes) == (1 if local_tls.has_chains() else 3)
     for proxy in sidecars.proxies.values():
         assert [(each["bytes_received"], each["bytes_sent"]) for each in await proxy.logs()] == [(6, 4)] * 3
         (line,) = [each for each in proxy.metrics().splitlines() if each.startswith("istio_tcp_connections_closed")]
@@ -393,3 +394,36 @@ async def test_a_part_of_a_response_never_looks_whole(nursery, http2, length):
     _, caller, _ = await start_http(nursery, mesh, fail, http2=http2)
     with closing(caller.client), pytest.raises(MeshdError):
         await caller.client.get(caller.address("virtualOutbound"))
+
+
+@pytest.mark.parametrize("http2", [False, True], ids=["h1", "h2"])
+@pytest.mark.parametrize("refusal", ["meshd.net.local.tls.check_peer", "meshd.proxy.tls.provider.MeshTls._track"])
+async def test_a_callee_that_refuses_each_connection_gets_one_for_each_request(nursery, monkeypatch, refusal, http2):
+    def refuse_caller(*arguments):
+        result = original(*arguments)
+        if isinstance(result, str) and result == REVIEWS:
+            raise IdentityError("it is banned")
+        if not isinstance(result, str) and result.tls.peer_uri == REVIEWS:
+            result.close()
+        return result
+
+    def count(*arguments, **more):
+        connections.append(arguments)
+        return connect(*arguments, **more)
+
+    connections, connect = [], LocalListeners.connect
+    original = local_tls.check_peer if refusal.endswith("check_peer") else MeshTls._track
+    monkeypatch.setattr(refusal, refuse_caller)
+    monkeypatch.setattr(LocalListeners, "connect", count)
+    mesh = LoopbackMesh(nursery, await open_sockets(nursery)).share_process()
+    _, caller, _ = await start_http(nursery, mesh, answer(), http2=http2)
+    with closing(caller.client):
+        statuses = [(await caller.client.get(caller.address("virtualOutbound"))).status for _ in range(20)]
+    assert (set(statuses), len(connections)) == ({503}, 20)
+
+
+async def test_without_the_chains_each_connection_gets_a_handshake(sidecars, handshakes, monkeypatch):
+    monkeypatch.setattr(local_tls, "has_chains", lambda: False)
+    for _ in range(2):
+        await sidecars.call()
+    assert len(handshakes) == 2

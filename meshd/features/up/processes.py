@@ -35,6 +35,8 @@ from meshd.text import json_object
 
 ADMIN_FIELD: Final = "admin"
 """A field of the line that a proxy logs when it is ready."""
+SEND_TIMEOUT = 1.0
+"""Seconds. The process of the proxies may hang."""
 
 
 class ProcessLog:
@@ -113,7 +115,9 @@ class Sidecar:
         try:
             yield
         finally:
-            await self.channel.send(b"")
+            # The application would otherwise stay stopped.
+            with trio.move_on_after(SEND_TIMEOUT, shield=True):
+                await self.channel.send(b"")
 
     def note_reply(self, notice: Notice) -> None:
         """Handle any notice but ``started``. The application's last output must come before ``exited``."""

@@ -15,6 +15,7 @@ from contextlib import suppress
 from typing import Final
 
 from meshd.caches import put_newest
+from meshd.internals.tls_chain import has_chains
 from meshd.net.local.connection import LocalConnection, TlsOffer
 from meshd.net.poller import READABLE
 from meshd.net.sniffing import SniffResult, classify
@@ -69,7 +70,8 @@ def accept_handshake(
     if offer is None:
         return False
     caller_sides, own_sides = offer.handshakes.setdefault(context, {}), handshakes.setdefault(offer.context, {})
-    if offer.context not in caller_sides or context not in own_sides:
+    # Without the chains, only a handshake notices that an intermediate has expired.
+    if offer.context not in caller_sides or context not in own_sides or not has_chains():
         sides = _run_handshake(offer.context, context)
         if sides is None:
             return False

@@ -317,6 +317,15 @@ class Connector:
         return connection
 
 
+def _require_open(client: ClientConnection) -> ClientConnection:
+    """The pool would replace a connection that has already ended, and so open further ones without end."""
+    if client.is_closed():
+        client.close()
+        subject = "a refused certificate" if client.connection.tls is not None else "the reason"
+        raise upstream_connection_error(f"the server has closed a new connection: check its log for {subject}")
+    return client
+
+
 def connect_error(error: Exception, address: Address, *, is_application: bool) -> UpstreamError:
     """The error for a TCP connection that could not be opened, with the hint for its cause."""
     is_refused = isinstance(error, (ConnectionRefused, ConnectionRefusedError))
@@ -553,7 +562,7 @@ class Connections:
         slow_check.start()
         try:
             self._grow_deferred()
-            client = await self._connector.open(cluster, host)
+            client = _require_open(await self._connector.open(cluster, host))
         except UpstreamError as error:
             self._usage.connections -= 1
             pool.connecting -= 1

@@ -121,11 +121,13 @@ def check(disturbance=""):
     """Since the last check, the release has kept its step and shares, and no request has failed.
 
     After ``gateway-replaced``, connections may have failed. After ``instance-stopped``, the shares have followed the
-    capacity for a while.
+    capacity for a while. After ``sidecars-replaced``, only the latest responses count.
     """
     row = until("status")
     assert state_of(row) == json.loads(STATE.read_text()), row
     responses = new_responses(WINDOW)
+    if disturbance == "sidecars-replaced":
+        responses = new_responses(WINDOW)
     if disturbance == "gateway-replaced":
         responses = [each for each in responses if each != NO_RESPONSE]
     assert set(responses) == {"v1", "v3"}, Counter(responses)

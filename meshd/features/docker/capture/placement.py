@@ -360,7 +360,7 @@ async def _provide_proxy(context: ProxyContext, name: str, namespace: str) -> Co
     variables = proxies.inherited_variables()
     # The address of a forward proxy can have a password.
     digest = hashlib.sha256(repr((context.image, variables)).encode()).hexdigest()[:16]
-    # An agent of 0.9.0 finds no container for this owner, and so removes the proxy after a rollback.
+    # COMPAT(0.9.0): its agent finds no container for this label, and so removes the proxy after a rollback.
     owner = f"namespace={namespace} {digest}"
     present = await _inspect_awake(context, name)
     if present is not None and present.labels.get(OWNER) == owner:

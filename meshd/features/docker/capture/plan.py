@@ -292,6 +292,11 @@ def hold_without_engine(interfaces: Iterable[Interface], before: Hold) -> Hold:
     return attrs.evolve(before, exempt=frozenset(each.name for each in interfaces if each.is_virtual))
 
 
+def _has_application(labels: Mapping[str, str]) -> bool:
+    """Whether a proxy's container belongs to one other container."""
+    return AGENT_LABEL not in labels and labels.get(ROLE) != SHARED_ROLE
+
+
 def find_repairs(state: EngineState, plan: Plan, now: float) -> Iterator[Repair]:
     """The differences of the proxies that exist. ``now`` is in seconds since the epoch."""
     alive = {each["Id"] for each in state.summaries if each["State"] in {"running", "paused"}}
@@ -304,7 +309,7 @@ def find_repairs(state: EngineState, plan: Plan, now: float) -> Iterator[Repair]
         elif proxy["State"] == "created":
             if proxy["Created"] < now - PROXY_START_TIMEOUT:
                 yield RemoveProxy(identifier)
-        elif AGENT_LABEL in labels or labels.get(ROLE) == SHARED_ROLE:
+        elif not _has_application(labels):
             if proxy["State"] == "paused":
                 yield UnpauseProxy(identifier)
         elif owner not in alive or (member is not None and not labels[OWNER].startswith(member.run)):

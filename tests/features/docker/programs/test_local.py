@@ -3,16 +3,25 @@
 from __future__ import annotations
 
 import errno
+import socket
 
 import attrs
 import pytest
 import trio
 
 from meshd.errors import ConnectionLost
-from meshd.features.docker.capture.messages import STATS_PORT, TUNNEL_PORT, InboundPorts, Peer
-from meshd.features.docker.programs.local import CHECK_INTERVAL, CHECK_TIMEOUT, LocalCalls, find_destination
+from meshd.features.docker.capture.messages import TUNNEL_PORT, InboundPorts, Peer
+from meshd.features.docker.programs.local import (
+    CHECK_INTERVAL,
+    CHECK_TIMEOUT,
+    LocalCalls,
+    Probe,
+    find_destination,
+    send_probe,
+)
 from meshd.net.address import Address
-from meshd.net.namespace import NAMESPACE
+from meshd.net.namespace import PROCESS_NAMESPACE
+from tests.support.system.programs import needs_linux
 
 DB = Peer(run="db", service="db", addresses=("10.1.0.2",), own_address="10.2.0.2", service_ports=(5432,))
 ROUTE, TUNNEL = Address("10.1.0.2", 5432), Address("10.1.0.2", TUNNEL_PORT)
@@ -22,7 +31,6 @@ ROUTE, TUNNEL = Address("10.1.0.2", 5432), Address("10.1.0.2", TUNNEL_PORT)
 class Connection:
     way: str
     local: Address
-    peer: Address | None = None
     is_closed: bool = False
 
     def close(self, _error=None):
@@ -33,22 +41,29 @@ class Connection:
 
 @attrs.define
 class Machine:
-    """The kernel and the listeners of the process."""
+    """The kernel, whose firewall allows one port, and the listeners of the process."""
 
     source: str = "10.1.0.3"
     fault: object = None
     probes: int = 0
 
+    async def send_probe(self, address, callee):
+        self.probes += 1
+        await self._pass(address)
+        return Probe(self.source, (callee, address.host) == ("memory", ROUTE.host))
+
     async def connect(self, address):
-        self.probes += address.port == STATS_PORT
-        if self.fault == "drop":
+        try:
+            await self._pass(address)
+        except OSError as error:
+            raise ConnectionLost("no") from error
+        return Connection("kernel", Address(self.source, 1))
+
+    async def _pass(self, address):
+        if self.fault == "drop" or address.port != ROUTE.port:
             await trio.sleep_forever()
         if self.fault:
-            raise ConnectionLost("no") from OSError(self.fault, "")
-        return Connection("kernel", Address(self.source, 1), address)
-
-    def has_connection(self, server, _client):
-        return (NAMESPACE.get(), server.host) == ("memory", ROUTE.host)
+            raise OSError(self.fault, "")
 
     def connect_in_memory(self, namespace, _listener, *, source, destination):
         return Connection(f"{namespace} {destination}", Address(source, 1))
@@ -62,7 +77,7 @@ def machine():
 @pytest.fixture
 async def calls(machine, nursery):
     ports = type("Ports", (), {"connect": staticmethod(machine.connect_in_memory)})
-    return LocalCalls(machine, ports, {"db": "memory"}, nursery, machine.has_connection)
+    return LocalCalls(machine, ports, {"db": "memory"}, nursery, machine.send_probe)
 
 
 @pytest.mark.parametrize(
@@ -92,6 +107,18 @@ async def test_one_probe_serves_many_calls_and_an_idle_path_is_not_checked(autoj
 
 async def test_a_probe_must_arrive_at_the_callee_itself(calls):
     assert (await calls.connect(DB, Address("127.0.0.1", 5432))).way == "kernel"
+
+
+async def test_an_open_port_proves_nothing_about_another_one(autojump_clock, calls):
+    await calls.connect(DB, ROUTE)
+    with pytest.raises(trio.TooSlowError), trio.fail_after(60):
+        await calls.connect(DB, Address(ROUTE.host, 80))
+
+
+@needs_linux
+async def test_a_probe_of_another_listener_has_not_arrived():
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        assert await send_probe(Address(*server.getsockname()), PROCESS_NAMESPACE) == Probe("127.0.0.1", False)
 
 
 @pytest.mark.parametrize(("fault", "error"), [("drop", trio.TooSlowError), (errno.EHOSTUNREACH, ConnectionLost)])
