@@ -5,11 +5,12 @@ from __future__ import annotations
 import signal
 from collections.abc import Iterator
 from pathlib import Path
+from urllib.error import HTTPError
 
 import pytest
 
-from tests.features.up.demo.visitor import Demo, processes_in
-from tests.support.system.programs import running
+from tests.features.up.demo.visitor import Browser, Demo, processes_in
+from tests.support.system.programs import Waiting, running
 
 
 @pytest.fixture(scope="package")
@@ -33,10 +34,24 @@ def url(demo: Demo) -> str:
 
 
 @pytest.fixture
-def store(demo: Demo) -> Iterator[Path]:
+def store(demo: Demo, url: str) -> Iterator[Path]:
     """The store, with what a test put into it taken out afterwards."""
     directory = demo.directory / "store"
     before = set(directory.iterdir())
     yield directory
-    for path in set(directory.iterdir()) - before:
+    added = set(directory.iterdir()) - before
+    for path in added:
         path.unlink()
+    if added:
+        wait_unrestricted(url)
+
+
+def wait_unrestricted(url: str) -> None:
+    """The next test must not meet a limit or a denial of this one."""
+    waiting = Waiting()
+    while True:
+        try:
+            return Browser(url).until(lambda page: page.reviews != "none" and page.stars != "unavailable")
+        except HTTPError as error:
+            error.close()
+            waiting.pause(str(error))
