@@ -19,7 +19,7 @@ import os
 import traceback
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
-from contextvars import ContextVar, copy_context
+from contextvars import Context, ContextVar, copy_context
 from enum import StrEnum
 from types import TracebackType
 from typing import Final, NamedTuple, NoReturn, Protocol, Self, TypeVar, TypeVarTuple
@@ -162,6 +162,11 @@ class Problems:
 OWN_PROBLEMS: Final = ContextVar[Problems | None]("problems of a program", default=None)
 """Separates the programs that share an event loop."""
 _PROBLEMS: Final = trio.lowlevel.RunVar[Problems]("problems of the process")
+
+
+def program_context() -> Context | None:
+    """The context variables for a callback of a program that shares its event loop. Other callbacks need none."""
+    return None if OWN_PROBLEMS.get() is None else copy_context()
 
 
 def process_problems() -> Problems:

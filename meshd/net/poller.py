@@ -3,7 +3,7 @@
 ``trio.lowlevel.wait_readable`` registers a socket with the kernel for every wait. ``EdgePoller`` registers a socket
 once, edge-triggered, in an epoll of its own (measured: 1.4 times as many requests as with
 ``trio.socket``). A socket is registered with an ``EventCallback``, which runs outside of any task, with
-the context variables of the code that registered it.
+the context variables of its program if the process has several.
 
 *Waiting.* When events arrive one by one, the processor's caches are cold at each wake-up, and a round of Trio's loop
 costs as much as the system calls. So a process whose tasks all wait sleeps in ``EdgePoller.wait``, which
@@ -39,7 +39,7 @@ from typing import Final, Protocol
 import trio
 
 from meshd.internals.clock import PollingClock
-from meshd.net.owners import Abortable, abort_owner, name_of
+from meshd.net.owners import Abortable, abort_owner, name_of, program_context
 from meshd.net.timers import Timer, Timers
 from meshd.units import SECONDS
 
@@ -171,7 +171,7 @@ class EdgePoller:
     def __init__(self) -> None:
         self._delayed_sends = DelayedSends()
         self.delayed_sends: DelayedSends | None = self._delayed_sends
-        self.timers = Timers()
+        self.timers = Timers(is_shared=True)
         self.after_event: Callable[[Context], None] | None = None
         self.sleeps_in_clock = False
         self._brief_waits: deque[Timer] = deque()
@@ -181,12 +181,12 @@ class EdgePoller:
         self._epoll = select.epoll()  # type: ignore[attr-defined, unused-ignore]
         self._poll = self._epoll.poll
         self._now: Callable[[], float] = trio.current_time
-        self._callbacks: dict[int, tuple[Context, EventCallback]] = {}
+        self._callbacks: dict[int, tuple[Context | None, EventCallback]] = {}
 
     def register(self, sock: socket.socket, wake: EventCallback) -> None:
         fd = sock.fileno()
         self._epoll.register(fd, READ_EVENTS)
-        self._callbacks[fd] = (copy_context(), wake)
+        self._callbacks[fd] = (program_context(), wake)
 
     def unregister(self, sock: socket.socket) -> None:
         fd = sock.fileno()
@@ -204,7 +204,7 @@ class EdgePoller:
     def after_brief_wait(self, callback: Callable[[], None], owner: Abortable) -> Timer:
         if not self.sleeps_in_clock:
             return self.timers.after(BRIEF_WAIT, callback, owner)
-        timer = Timer(self._now() + BRIEF_WAIT, callback, owner)
+        timer = Timer(self._now() + BRIEF_WAIT, callback, owner, program_context())
         self._brief_waits.append(timer)
         return timer
 
@@ -299,12 +299,12 @@ class EdgePoller:
                 continue
             context, wake = entry
             try:
-                if not context.run(wake, flags):
+                if not (wake(flags) if context is None else context.run(wake, flags)):
                     is_handled = False
             except Exception as error:  # noqa: BLE001
-                context.run(_abort_connection, wake, error)
+                (context or copy_context()).run(_abort_connection, wake, error)
                 is_handled = False
-            if self.after_event is not None:
+            if context is not None and self.after_event is not None:
                 self.after_event(context)
         while self._brief_waits and self._next_brief_deadline() <= self._now():
             self._brief_waits.popleft().fire()
@@ -342,7 +342,7 @@ class LevelPoller:
         immediate_sends = DelayedSends(max_waiting=1)
         immediate_sends.open = True
         self.delayed_sends: DelayedSends | None = immediate_sends
-        self.timers = Timers()
+        self.timers = Timers(is_shared=True)
         self.after_event: Callable[[Context], None] | None = None
         # A socket has at most one running wait of each kind.
         self._callbacks: dict[socket.socket, tuple[Context, EventCallback]] = {}

@@ -15,13 +15,13 @@ from __future__ import annotations
 import heapq
 import math
 from collections.abc import Callable
-from contextvars import copy_context
+from contextvars import Context
 from itertools import count
 from typing import Final
 
 import trio
 
-from meshd.net.owners import Abortable, Owner, abort_owner, name_of, plan_restart, report_bug
+from meshd.net.owners import Abortable, Owner, abort_owner, name_of, plan_restart, program_context, report_bug
 
 SWEEP_THRESHOLD: Final = 1000
 """Number of cancelled entries below which the heap is not cleaned."""
@@ -40,10 +40,15 @@ class Timer:
 
     __slots__ = ("_callback", "_context", "_failures", "_owner", "_timers", "deadline")
 
-    def __init__(self, deadline: float, callback: Callable[[], None], owner: Abortable | None = None) -> None:
+    def __init__(
+        self,
+        deadline: float,
+        callback: Callable[[], None],
+        owner: Abortable | None = None,
+        context: Context | None = None,
+    ) -> None:
         self._owner = owner
-        self._context = copy_context()
-        """The sidecars of a process share the timers of its poller, but not their logs and problems."""
+        self._context = context
         self._failures = 0
         self._timers: Timers | None = None
         """The owner of the heap, when the timer has entered it."""
@@ -62,7 +67,10 @@ class Timer:
 
     def fire(self) -> None:
         """Make the call now, unless it was cancelled. Only for the owner of the timer."""
-        self._context.run(self._call)
+        if self._context is None:
+            self._call()
+        else:
+            self._context.run(self._call)
 
     def _call(self) -> None:
         callback, self._callback = self._callback, None
@@ -84,9 +92,13 @@ class Timers:
     """The heap of pending calls; ``run`` belongs in the nursery of the process.
 
     The called functions are synchronous and quick.
+
+    Args:
+        is_shared: Whether several programs use it. Each call then has the log and the problems of its program.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_shared: bool = False) -> None:
+        self._is_shared = is_shared
         self._recent: list[Timer] = []
         self._heap: list[tuple[float, int, Timer]] = []
         self._cancelled = 0
@@ -99,7 +111,7 @@ class Timers:
 
         A bug in it aborts ``owner``. Without an owner it is a background job, and is called again with backoff.
         """
-        timer = Timer(deadline, callback, owner)
+        timer = Timer(deadline, callback, owner, program_context() if self._is_shared else None)
         if len(self._recent) >= MAX_RECENT_TIMERS:
             self._push_recent()
         self._recent.append(timer)
