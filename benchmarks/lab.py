@@ -164,9 +164,11 @@ def _wanted_seconds(pid: int) -> float:
     """Seconds in which threads ran or waited for a processor: on a busy machine, a program that waits is not idle."""
     nanoseconds = 0
     for member in tree(pid):
-        for stat in Path(f"/proc/{member}/task").glob("*/schedstat"):
-            ran, waited, _ = map(int, stat.read_text().split())
-            nanoseconds += ran + waited
+        # A process or thread may end meanwhile.
+        with suppress(FileNotFoundError, ProcessLookupError):
+            for stat in Path(f"/proc/{member}/task").glob("*/schedstat"):
+                ran, waited, _ = map(int, stat.read_text().split())
+                nanoseconds += ran + waited
     return nanoseconds / 1e9
 
 

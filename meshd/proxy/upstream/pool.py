@@ -41,7 +41,7 @@ from meshd.net.http.abc import ClientConnection
 from meshd.net.http.h1.client import H1ClientConnection
 from meshd.net.owners import Contained, Owner, run_owned
 from meshd.net.shares import Slots
-from meshd.net.tcp import SocketConnection
+from meshd.net.tcp import SocketConnection, is_local
 from meshd.net.timers import Timer, Timers, next_tick
 from meshd.protocol.snapshot.cluster import Cluster, Endpoint, TlsMode
 from meshd.protocol.snapshot.instances import instance_server_name
@@ -213,7 +213,7 @@ class Connector:
             limits = self.http_limits
             if size := cluster.max_response_head:
                 limits = attrs.evolve(limits, max_response_head=size + (SIDECAR_HEADERS_SIZE if connection.tls else 0))
-            return H1ClientConnection(connection, limits=limits)
+            return _require_accepted(H1ClientConnection(connection, limits=limits))
         assert self.nursery is not None
         try:
             # Only clusters with HTTP/2 need these libraries, which cost a sidecar 70 ms.
@@ -317,12 +317,12 @@ class Connector:
         return connection
 
 
-def _require_open(client: ClientConnection) -> ClientConnection:
-    """The pool would replace a connection that has already ended, and so open further ones without end."""
-    if client.is_closed():
-        client.close()
-        subject = "a refused certificate" if client.connection.tls is not None else "the reason"
-        raise upstream_connection_error(f"the server has closed a new connection: check its log for {subject}")
+def _require_accepted(client: H1ClientConnection) -> H1ClientConnection:
+    """A sidecar of this process refuses a caller at once, so the pool would open further connections without a pause."""
+    if is_local(client.connection) and client.is_closed():
+        raise upstream_connection_error(
+            "the server has closed a new connection: check its log for a refused certificate"
+        )
     return client
 
 
@@ -562,7 +562,7 @@ class Connections:
         slow_check.start()
         try:
             self._grow_deferred()
-            client = _require_open(await self._connector.open(cluster, host))
+            client = await self._connector.open(cluster, host)
         except UpstreamError as error:
             self._usage.connections -= 1
             pool.connecting -= 1
