@@ -34,6 +34,7 @@ from meshd.protocol.messages.operator import ChangeResponse, FindingRow, History
 from meshd.protocol.messages.proxy import CertificateStatus, NodesResponse, read, write
 from meshd.protocol.messages.recorder import TapResponse
 from meshd.protocol.messages.rollouts import RolloutRow, RolloutsResponse
+from meshd.protocol.snapshot.formats import FORMAT, FORMAT_HEADER
 from meshd.units import DAYS
 from tests.control.console.meshes import FINDINGS, MESHES, NODES, NOW, REQUESTS, ROUTES, console_graph, with_routes
 from tests.support.builders.analysis import HOST as REVIEWS
@@ -112,8 +113,9 @@ class ConsoleHandler(Handler):
         if self.server.is_down:
             self.close_connection = True
             return
+        headers = [*answer.headers, (FORMAT_HEADER, b"%d" % FORMAT)]
         with suppress(ConnectionError):
-            self.reply(answer.status, answer.body, ((name.decode(), value.decode()) for name, value in answer.headers))
+            self.reply(answer.status, answer.body, ((name.decode(), value.decode()) for name, value in headers))
 
 
 ROLLOUT = RolloutRow("reviews", "default", REVIEWS, "failed", "v4 was rolled back to v3: it has no ready instance")
