@@ -10,6 +10,7 @@ This module imports no large modules, because every sidecar uses it at its start
 
 from __future__ import annotations
 
+import hmac
 import json
 import logging
 import os
@@ -52,6 +53,16 @@ class LocalDescriptor:
     """The address of the console and debug port, "" if there is none."""
     state: str = ""
     """Its state directory, in which `meshd token` creates tokens."""
+
+
+def console_secret(join_secret: str) -> str:
+    """The owner's secret for the console (``net/access.py``). It is the same after a restart, and cannot join a mesh."""
+    return hmac.digest(join_secret.encode(), b"console", "sha256")[:16].hex()
+
+
+def console_link(address: str, join_secret: str) -> str:
+    """The address of the console with the owner's secret. A browser sends no fragment, so no log of a proxy has it."""
+    return f"http://{address}/#owner={console_secret(join_secret)}"
 
 
 def make_secret() -> str:

@@ -350,6 +350,7 @@ def _chain(
         rewrites=spec.direction is Direction.GATEWAY,
         listener=spec.name,
         chain=chain.kind,
+        trusted_hops=chain.http.trusted_hops if chain.http else 0,
     )
     is_mesh_tls = chain.tls is not None and chain.tls.of_the_mesh
     chain_context = FilterChainContext(

@@ -277,9 +277,17 @@ def find_owner(client: Address, server: Address) -> int | None:
     # A socket that its process has closed has no inode, and may seem to belong to root.
     if 1 << state == LISTENING or not inode:
         return None
+    return None if _has_mark(message) else int(user)
+
+
+def is_forwarded(client: Address, server: Address) -> bool:
+    """Whether a proxy has connected to a server of this machine for others. False may mean that it is unknown."""
+    return _has_mark(describe_socket(client, server))
+
+
+def _has_mark(message: bytes) -> bool:
     options = netlink_attributes(message[SOCKET.size :]).get(_SOCKET_OPTIONS, bytes(2))
-    is_forwarded = options[1] & _NO_PORT_BIT
-    return None if is_forwarded else int(user)
+    return bool(options[1] & _NO_PORT_BIT)
 
 
 def list_listeners() -> dict[int, Address]:

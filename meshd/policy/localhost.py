@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Final
 
 from meshd.net.http.headers import ResponseHead
@@ -19,7 +20,21 @@ REASON: Final = (
 )
 LOCAL_AUTHORITY: Final = StringMatch(MatchKind.REGEX, r"(?i).*localhost.*|127\..*|\[::1\].*")
 """The condition of a route can also match public hosts, as ``localhost|example.com`` does. These stay public."""
+LOOPBACK_ENTRY: Final = r" *((::ffff:)?127\.[0-9.]+|::1) *"
+"""An entry of x-forwarded-for. Development servers add one when they forward a request."""
+_LOOPBACK_ENTRY: Final = re.compile(LOOPBACK_ENTRY.encode())
 _DETAIL: Final = f"rbac_access_denied_matched_policy[{NAME}]"
+
+
+def _names_other_client(exchange: Exchange) -> bool:
+    """Whether a proxy that is not among the trusted ones says that it forwards for another machine."""
+    if exchange.remote_host:
+        return False
+    # The last entry is the peer, which the gateway has appended.
+    entries = (exchange.request.headers.get(b"x-forwarded-for") or b"").split(b",")[:-1]
+    if exchange.claimed_client:
+        entries += exchange.claimed_client.split(b",")
+    return not all(map(_LOOPBACK_ENTRY.fullmatch, entries))
 
 
 class LocalSitesFilter:
@@ -47,7 +62,9 @@ class LocalSitesFilter:
         return all(map(self._is_client, addresses))
 
     def request(self, exchange: Exchange) -> Reply | None:
-        if not self._covers(exchange.request.authority) or self._admits(exchange.connection, exchange.remote_host):
+        if not self._covers(exchange.request.authority):
+            return None
+        if self._admits(exchange.connection, exchange.remote_host) and not _names_other_client(exchange):
             return None
         self._log_default(REFUSED, REASON, exchange.connection.peer)
         return Reply(403, REASON.encode(), detail=_DETAIL, reason=REASON)

@@ -247,6 +247,7 @@ class Exchange:
         "attempts",
         "bytes_received",
         "bytes_sent",
+        "claimed_client",
         "cluster",
         "connection",
         "counts_attempts",
@@ -344,8 +345,8 @@ class Exchange:
         self.metadata: Mapping[str, Mapping[str, Any]] = {}
         """Data of filters for the access log, by their names in Envoy."""
         self.remote_host = ""
-        """The client's address from trusted proxies (x-forwarded-for, PROXY protocol); "" means the peer of the
-        connection."""
+        """The client's address from trusted proxies (x-forwarded-for, PROXY protocol); "" means the peer."""
+        self.claimed_client = b""  # The x-real-ip and forwarded that a gateway has removed as untrusted.
         self.trace: Trace | None = None
         """The trace. Only requests that are sent to a collector have one."""
         self.reroute = False

@@ -81,6 +81,20 @@ def test_local_sites_and_passwords(tmp_path, envoy):
         assert curl("-u admin:a -H host:api.localhost 127.0.0.1") == "Basic YWRtaW46YQ== 200"
 
 
+def test_an_unknown_proxy_in_front_does_not_open_a_local_site(tmp_path, envoy):
+    store = Store()
+    store.publish("api", "http://api.localhost:80")
+    store.publish("api", "http://shop.test")
+    with gateway(tmp_path, store.text(), envoy=envoy):
+        for client in ("192.0.2.9", "127.0.0.1,192.0.2.9", "192.0.2.9,::1"):
+            assert curl(f"-H host:api.localhost -H x-forwarded-for:{client} 127.0.0.1").endswith(
+                "LOCALHOST_CLIENTS 403"
+            )
+            assert curl(f"-H host:shop.test -H x-forwarded-for:{client} 127.0.0.1") == "none 200"
+        for header in ("", "-H x-forwarded-for:::1,127.0.0.1"):
+            assert curl(f"-H host:api.localhost {header} 127.0.0.1") == "none 200"
+
+
 def test_the_redirect_to_https_precedes_a_login_page(tmp_path, envoy):
     provider = "{service: api.default.svc.cluster.local, port: 80, pathPrefix: /login}"
     config = mesh_config(f"extensionProviders: [{{name: a, envoyExtAuthzHttp: {provider}}}]")

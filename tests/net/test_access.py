@@ -124,4 +124,4 @@ async def test_only_meshd_itself_declares_a_container_or_pod(environ, checks_use
     network = MemoryNetwork()
     listener = network.listen(Address("", 15090))
     await network.connect(Address("198.51.100.7", 15090), source="203.0.113.9")
-    assert Client(access, await listener.accept()).is_private == serves_all_networks
+    assert Client(access, await listener.accept()).is_private({}) == serves_all_networks

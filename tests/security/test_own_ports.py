@@ -16,8 +16,9 @@ from meshd.app.proxy.sidecar import SidecarRole
 from meshd.app.proxy.start import open_proxy
 from meshd.app.settings import ListenAddress, Logging, SidecarSettings
 from meshd.control.api.operator.roles import Role
-from meshd.net.access import OVERFLOW_USER, PortAccess, TrustedUsers
+from meshd.net.access import FORWARDING_HEADERS, OVERFLOW_USER, OWNER_HEADER, Client, PortAccess, TrustedUsers
 from meshd.net.address import Address
+from meshd.net.http.headers import Headers
 from meshd.net.log_limit import LogLimit
 from meshd.net.memory import MemoryNetwork
 from meshd.net.timers import Timers
@@ -109,6 +110,71 @@ async def test_the_credential_of_the_admin_interface(sidecar, known, sent, statu
             assert (await request(Address(HOST, 15000), "GET", path, headers=bearer(sent))).status == status
 
 
+PLACES = {
+    "machine": partial(access_of, MESHD),
+    "container": PortAccess,
+    "pod": partial(PortAccess, is_in_pod=True),
+}
+PROXIES = [*({"headers": [(name, b"a")]} for name in FORWARDING_HEADERS), {"is_marked": True}]
+
+
+def through(place, *, headers=(), is_marked=False):
+    """The rules of a place whose clients come through a proxy, and the headers that this adds."""
+    return PLACES[place](is_marked=lambda _client, _server: is_marked), list(headers)
+
+
+@pytest.mark.parametrize("place", PLACES)
+@pytest.mark.parametrize("proxy", [PROXIES[2], PROXIES[-1]], ids=["header", "mark"])
+async def test_a_route_publishes_no_port_of_a_proxy(sidecar, place, proxy):
+    access, headers = through(place, **proxy)
+    async with sidecar(access, istio_agent=explicit(str(AGENT))) as (request, servers):
+        for address, path in ((ADMIN, "/requests"), (ADMIN, STATS), (Address("127.0.0.1", 15090), STATS)):
+            assert (await request(address, "GET", path, headers=headers)).status == 403
+        for address in (ADMIN, AGENT):
+            assert b"a proxy has forwarded" in (await request(address, "POST", "/quitquitquit", headers=headers)).body
+        assert not servers.quit_requested.is_set()
+
+
+@pytest.mark.parametrize("proxy", PROXIES)
+async def test_no_proxy_makes_a_client_local(proxy):
+    access, headers = through("pod", **proxy)
+    client = Client(access, Mock(peer=Address("127.0.0.1", 1), local=ADMIN))
+    assert not client.is_local(Headers.of(headers))
+    assert await client.check_user(Headers.of(headers)) is not None
+
+
+@pytest.mark.parametrize("place", PLACES)
+async def test_a_route_does_not_publish_the_console(tmp_path, nursery, place):
+    access, headers = through(place, **PROXIES[2])
+    control = await start_control(tmp_path, nursery, port_access=access)
+    get = partial(FakeClient(control.network).get, OPERATORS, "/debug/nodes", host="localhost")
+    assert [(await get(headers=each)).status for each in (headers, [])] == [401, 200]
+
+
+async def test_prometheus_can_have_a_sidecar(sidecar):
+    access, headers = through("pod", headers=[(b"x-forwarded-proto", b"http")], is_marked=True)
+    async with sidecar(access, PRIVATE_HOST) as (request, _):
+        assert (await request(Address(PRIVATE_HOST, 15090), "GET", STATS, headers=headers)).status == 200
+
+
+@pytest.mark.parametrize(
+    ("known", "sent", "client", "is_marked", "status"),
+    [
+        ("abc", "abc", "", False, 200),
+        ("abc", "ab", "", False, 403),
+        ("", "", "", False, 403),
+        ("abc", "abc", "10.1.2.3", False, 403),
+        ("abc", "abc", "", True, 403),
+    ],
+)
+async def test_the_secret_of_the_owner(sidecar, known, sent, client, is_marked, status):
+    access = access_of(None, owner_secret=known, is_marked=lambda _client, _server: is_marked)
+    address = Address(HOST, 15000) if client else ADMIN
+    async with sidecar(access, client, admin=explicit(":15000")) as (request, _):
+        response = await request(address, "GET", "/listeners", headers=[(OWNER_HEADER.encode(), sent.encode())])
+    assert response.status == status
+
+
 @pytest.mark.parametrize(("owner", "status"), [(MESHD, 200), (OTHER, 403)])
 async def test_who_sees_the_entries_of_a_node_agent(nursery, owner, status):
     network, agent = MemoryNetwork(), Mock(node="web-1", snapshot=Mock(entries=()))
@@ -172,7 +238,7 @@ async def test_who_can_use_the_console(tmp_path, nursery, owner, is_trusted):
         assert response.status == (200 if is_trusted else 401)
         assert is_trusted or "meshd operator add" in json.loads(response.body)["mend"]
     assert access.users.find_owner.call_count == 1
-    for path in ("/", "/ready", "/metrics", "/debug/prometheus"):
+    for path in ("/", "/ready", "/metrics"):
         assert (await get(path)).status == 200
     assert (await get("/debug/nodes", headers=bearer(control.operators.add("anna", Role.VIEWER)[1]))).status == 200
 
@@ -183,6 +249,24 @@ async def test_the_log_says_how_a_user_gets_to_the_console(tmp_path, nursery, ca
     assert (await FakeClient(control.network).get(OPERATORS, "/debug/nodes", host="localhost")).status == 401
     (reason,) = (each.reason for each in caplog.records if each.message == "a request was refused")
     assert f"sudo usermod -aG {GROUP} {OTHER}" in reason
+
+
+async def test_check_reports_a_prometheus_without_a_credential(monkeypatch, autojump_clock):
+    access = access_of(OTHER)
+    monkeypatch.setattr("meshd.testing.machines.ProcessDependencies", partial(ProcessDependencies, port_access=access))
+    async with open_mesh() as mesh:
+
+        async def get(path, user):
+            access.users.find_owner.return_value = user
+            return await FakeClient(mesh.network.machine(CONSOLE.host)).get(CONSOLE, path, host="localhost")
+
+        for attempts, is_reported in ((1, False), (4, True), (0, False)):
+            await trio.sleep(100)
+            for _ in range(attempts):
+                await trio.sleep(15)
+                refusal = await get("/debug/prometheus", OTHER)
+                assert (refusal.status, b"sudo meshd prometheus" in refusal.body) == (401, True)
+            assert (b"Prometheus gets no list" in (await get("/debug/health", MESHD)).body) == is_reported
 
 
 async def test_a_whole_control_plane_checks_each_connection_once(monkeypatch, autojump_clock):

@@ -112,6 +112,23 @@ async def test_no_spelling_and_no_header_opens_a_local_site(nursery, autojump_cl
     assert await local.status("/", {"x-forwarded-for": CLIENT}, host="shop.localhost") == 403
 
 
+@pytest.mark.parametrize(
+    ("name", "value", "status"),
+    [
+        ("x-forwarded-for", CLIENT, 403),
+        ("x-forwarded-for", f"127.0.0.1, {CLIENT}", 403),
+        ("x-forwarded-for", f"{CLIENT}, 127.0.0.1", 403),
+        ("x-real-ip", CLIENT, 403),
+        ("forwarded", f"for={CLIENT};by=127.0.0.1", 403),
+        ("x-forwarded-for", "::1, 127.0.0.1,::ffff:127.0.0.1", 200),
+        ("x-real-ip", "127.0.0.1", 200),
+    ],
+)
+async def test_an_unknown_proxy_in_front_does_not_open_a_local_site(nursery, autojump_clock, name, value, status):
+    proxy = await start_proxy(nursery, published("shop.localhost"), GATEWAY)
+    assert await seen_from(proxy, HOST, nursery).status("/", {name: value}, host="shop.localhost") == status
+
+
 @pytest.mark.parametrize("claimed", [f"127.0.0.1 {HOST}", f"{CLIENT} {CLIENT}"])
 async def test_the_proxy_protocol_does_not_open_a_local_site(nursery, autojump_clock, claimed):
     settings = mesh_config("defaultConfig: {gatewayTopology: {proxyProtocol: {}}}")

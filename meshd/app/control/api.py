@@ -30,6 +30,7 @@ from meshd.control.api.operator.credentials import OPERATORS_DIRECTORY, Operator
 from meshd.control.api.operator.whole_mesh import WholeMesh
 from meshd.control.api.server import ControlApi
 from meshd.control.ca.issuer import ControlIdentity
+from meshd.control.discovery import console_secret
 from meshd.control.health.checker import Health
 from meshd.control.intercepts.api import Intercepts
 from meshd.control.peers.client import PeerClient
@@ -170,7 +171,7 @@ def serve_api(startup: Startup, ports: Ports, api: ControlApi, ca: Ca, pipeline:
             sources=pipeline.supervisor.status.values,
             others=console_handlers(api.context, api),
             private=settings.private_console,
-            access=deps.port_access,
+            access=attrs.evolve(deps.port_access, owner_secret=console_secret(ca.secret)),
         )
         server = ApiListener(console.handle, deps.timers, limits=limits, for_connection=console.handler_for)
         startup.servers.append(partial(server.serve, ports.console))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import os
 from collections.abc import Sequence
 from typing import Final
 
@@ -14,11 +15,13 @@ from meshd.app.control.pipeline import ConfigPipeline
 from meshd.app.control.startup import Ports, Startup, Task
 from meshd.app.control.state import OpenState
 from meshd.config.documents.files import as_typed
+from meshd.control.discovery import console_link
 from meshd.net.owners import run_job
 from meshd.net.writes import limit_writes
 
 logger = logging.getLogger(__name__)
 
+STDERR: Final = 2
 DRAIN_TIMEOUT: Final = 0.5
 """Seconds for the last responses. A client that does not finish its request must not delay the end."""
 
@@ -62,7 +65,9 @@ class Components:
             },
         )
         if console is not None:
-            logger.info("the web console is available", extra={"at": f"http://{console}/"})
+            # Others can read a log file or the journal.
+            link = console_link(str(console), self.secret) if os.isatty(STDERR) else f"http://{console}/"
+            logger.info("the web console is available", extra={"at": link})
 
     async def drain(self) -> None:
         """Answer waiting requests, and close connections."""

@@ -70,6 +70,7 @@ from meshd.envoy.runtime.serving import EnvoyServing
 from meshd.envoy.sans import Withdrawal
 from meshd.envoy.tls import names_of_mesh
 from meshd.errors import ConfigError, MeshdError, ProblemKind, RuntimeProblem, StartError
+from meshd.net.access import can_mark_sockets
 from meshd.net.address import Address
 from meshd.net.http.abc import ServerStream
 from meshd.net.http.limits import HttpLimits
@@ -467,9 +468,9 @@ class EnvoyDataPlane:
         assert self._snapshot is not None
         node = self._snapshot.telemetry.node
         file = Path(self._sockets.folder) / "bootstrap.json"
-        checks_users = self._deps.port_access.users is not None
+        can_mark = can_mark_sockets()
         bootstrap_config = bootstrap(
-            self._deps.hostname, node, self._sockets, self._limits, stats.buckets(BOUNDS), marks_sockets=checks_users
+            self._deps.hostname, node, self._sockets, self._limits, stats.buckets(BOUNDS), marks_sockets=can_mark
         )
         # A restart must not need the disk.
         if files.read(file) != (data := json.dumps(bootstrap_config).encode()):

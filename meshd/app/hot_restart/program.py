@@ -66,8 +66,13 @@ class Handover:
     """
 
     def __init__(
-        self, identity: ProcessIdentity, resources: TransferableResources, node: Callable[[], str] = lambda: ""
+        self,
+        identity: ProcessIdentity,
+        resources: TransferableResources,
+        node: Callable[[], str] = lambda: "",
+        owner_secret: str = "",
     ) -> None:
+        self._owner_secret = owner_secret
         self.taken = trio.Event()
         self.renamed = False
         self._node = node
@@ -110,7 +115,8 @@ class Handover:
                 admin = str(self._resources.named.get("admin", ""))
                 pid, node = os.getpid(), self._node()
                 greeting = Greeting(self._identity, PROTOCOL, __version__, pid, self._has_successor, admin, node)
-                await channel.send(attrs.evolve(greeting, replaced=self.taken.is_set()).write())
+                greeting = attrs.evolve(greeting, replaced=self.taken.is_set(), owner_secret=self._owner_secret)
+                await channel.send(greeting.write())
                 request = await channel.receive()
             if request is not None and request.data == TAKE and not self._has_successor:
                 await self._hand_over(channel)
@@ -189,7 +195,7 @@ class RestartableProgram:
         directory = handover_socket_directory(self.environ)
         takeover = await self._begin_takeover(directory, deps) if self.takeover else None
         ready = trio.Event()
-        handover = Handover(self.who, resources, self.node)
+        handover = Handover(self.who, resources, self.node, deps.port_access.owner_secret)
         try:
             # The process ends with the program, also after a crash.
             async with trio.open_nursery() as program_nursery:

@@ -73,6 +73,8 @@ class Greeting:
     """Its name in `meshd proxy-status`, without the namespace."""
     replaced: bool = False
     """Whether its successor serves, and it only finishes its requests."""
+    owner_secret: str = attrs.field(default="", repr=False)
+    """For its admin interface (``net/access.py``). Only the process's own user gets a greeting."""
 
     def write(self) -> bytes:
         """Encode for the channel."""

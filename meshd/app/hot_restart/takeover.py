@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 
 import attrs
@@ -104,6 +106,31 @@ async def read_greeting(channel: Channel) -> Greeting | None:
     except ConnectionLost:
         pass
     return None
+
+
+async def read_greetings(directory: Path, on_hanging: Callable[[int], None], seconds: float) -> list[Greeting]:
+    """The greetings of this user's running programs. ``on_hanging`` gets each process that sends none in time."""
+    greetings = []
+    # Several proxies may share a process.
+    hanging: set[int] = set()
+
+    async def greet(channel: Channel) -> None:
+        with closing(channel), trio.move_on_after(seconds) as scope:
+            if (greeting := await read_greeting(channel)) is not None:
+                greetings.append(greeting)
+        if scope.cancelled_caught:
+            hanging.add(pid_by_channel[channel])
+
+    # A process that hangs must not delay the others.
+    pid_by_channel = {
+        channel: channel.peer_process or 0 for channel in map(Channel, connect_running_processes(directory))
+    }
+    async with trio.open_nursery() as nursery:
+        for channel in pid_by_channel:
+            nursery.start_soon(greet, channel)
+    for pid in sorted(hanging):
+        on_hanging(pid)
+    return greetings
 
 
 def _takeover_problem(takeovers: list[Takeover], identity: ProcessIdentity) -> str:

@@ -27,7 +27,7 @@ from meshd.app.process.resources import processors
 from meshd.app.process.runtime import ProcessDependencies, open_dependencies
 from meshd.app.process.versions import library_versions
 from meshd.certs.tls.clients import client_context
-from meshd.cli.clients.control import resolve_control_plane
+from meshd.cli.clients.control import console_headers, resolve_control_plane
 from meshd.cli.clients.meshes import find_local_control_plane, hot_restart_directory
 from meshd.cli.clients.proxy import AdminEndpoint, client_of, find_proxies
 from meshd.errors import MeshdError, StartError
@@ -108,9 +108,8 @@ async def _collect_control_plane(report: BugReport, deps: ProcessDependencies, c
     if local_control is None or control:
         return
     if local_control.console:
-        console = Service(
-            "the console", f"http://{Address.parse(local_control.console, default_host='127.0.0.1')}/", limits=LIMITS
-        )
+        address = Address.parse(local_control.console, default_host="127.0.0.1")
+        console = Service("the console", f"http://{address}/", headers=console_headers(address), limits=LIMITS)
         await _collect_service(report, deps, console, {path: f"control/{name}" for path, name in CONSOLE_PAGES.items()})
     await _collect_log(report, "control/log.txt", local_control.pid)
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import re
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
 from typing import Final, TypeAlias, TypeVar
@@ -39,7 +39,8 @@ from meshd.cli.clients.releases import (
 from meshd.cli.clients.runner import open_client, run_async
 from meshd.control import discovery
 from meshd.errors import UNREACHABLE, MeshdError, StartError, describe_os_error
-from meshd.net.address import Address
+from meshd.net.access import owner_headers
+from meshd.net.address import WILDCARD_HOSTS, Address
 from meshd.net.clients.service import Limits, Service, ServiceError, Trust, response_error_message
 from meshd.protocol.messages.proxy import CONTROL_PATH, write
 
@@ -87,14 +88,25 @@ def _default_access() -> Access | None:
     return discovery.find(choice) if isinstance(choice, Path) else choice
 
 
+def _own_control_planes() -> Iterator[discovery.LocalDescriptor]:
+    default = discovery.runtime_directory(os.environ)
+    return filter(None, map(discovery.find, (runtime_directory(os.environ), default, default / DEMO_LINK)))
+
+
 def _named_access(url: str) -> Access | None:
     """The credential for a control plane: that of one of this user's own, or of a login."""
-    default = discovery.runtime_directory(os.environ)
-    for runtime in (runtime_directory(os.environ), default, default / DEMO_LINK):
-        own = discovery.find(runtime)
-        if own is not None and _address_of(url) == _address_of(own.url):
+    for own in _own_control_planes():
+        if _address_of(url) == _address_of(own.url):
             return own
     return find_login(url)
+
+
+def console_headers(console: Address) -> tuple[tuple[str, str], ...]:
+    """The owner's secret, if the console is that of one of this user's own control planes."""
+    for own in _own_control_planes():
+        if own.console and _address_of(f"http://{console}") == _address_of(f"http://{own.console}"):
+            return owner_headers(discovery.console_secret(own.secret))
+    return ()
 
 
 def resolve_control_plane(control: str, *, fallback_hint: str, limits: Limits = CONTROL_LIMITS) -> Service:
@@ -111,7 +123,8 @@ def resolve_control_plane(control: str, *, fallback_hint: str, limits: Limits = 
     """
     if control.startswith("http://"):
         address = Address.parse(urlsplit(control).netloc, default_host="127.0.0.1")
-        return Service(f"the control plane's console at {address}", f"http://{address}/debug/", limits=limits)
+        name = f"the control plane's console at {address}"
+        return Service(name, f"http://{address}/debug/", headers=console_headers(address), limits=limits)
     return api_service(require_access(control, fallback_hint=fallback_hint), limits)
 
 
@@ -187,7 +200,7 @@ def _address_of(url: str) -> Address:
     """Host and port of a URL. All names for this machine give the same result."""
     parts = urlsplit(url)
     host = parts.hostname or ""
-    return Address("127.0.0.1" if host in {"localhost", "::1", ""} else host, parts.port or API_PORT)
+    return Address("127.0.0.1" if host in {"localhost", "::1", *WILDCARD_HOSTS} else host, parts.port or API_PORT)
 
 
 def query_control_plane(
@@ -266,7 +279,7 @@ def request_error(
             text = f"{service.name} is older than this command and does not support {missing}: update it"
             text = f"{text}, or {fallback_hint}" if fallback_hint else text
         elif error.status == 401 and service.url.endswith("/debug/"):
-            hint = "commands send no credential to a console, so use `meshd login`, and omit --control"
+            hint = "commands send no operator's credential to a console, so use `meshd login`, and omit --control"
             return ConsoleRefused(f"{text}; {hint}", exit_code=UNREACHABLE)
         elif error.status == 404:
             text = f"{service.name} is not a control plane: another server responds there"

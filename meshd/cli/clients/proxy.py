@@ -16,10 +16,9 @@ from typing import Any, NamedTuple, TypeVar
 from urllib.parse import urlencode
 
 import attrs
-import trio
 
-from meshd.app.hot_restart.protocol import Greeting, connect_running_processes
-from meshd.app.hot_restart.takeover import read_greeting
+from meshd.app.hot_restart.protocol import Greeting
+from meshd.app.hot_restart.takeover import read_greetings
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.app.project import find_project
 from meshd.certs.tls.clients import client_context
@@ -28,10 +27,10 @@ from meshd.cli.clients.releases import ReleaseTooOldError, fetch_proxy_release
 from meshd.cli.clients.runner import map_concurrently
 from meshd.config.model.hosts import matches_workload_name, select_proxies
 from meshd.errors import UNREACHABLE, WRONG_USAGE, ConfigError, StartError
+from meshd.net.access import owner_headers
 from meshd.net.address import Address, is_wildcard_host
 from meshd.net.clients.http import ServiceClient
 from meshd.net.clients.service import Limits, Service, ServiceError
-from meshd.net.handover import Channel
 from meshd.protocol.messages.problems import ApplicationFault, application_fault
 from meshd.protocol.snapshot.formats import is_too_old
 from meshd.text import json_object
@@ -61,6 +60,8 @@ class AdminEndpoint:
     """Its name in `meshd proxy-status`, without the namespace; "" if it is not known."""
     release: str = ""
     """Its version of meshd; "" if it is not known."""
+    owner_secret: str = attrs.field(default="", repr=False, eq=False)
+    """Empty if it is not a proxy of this user."""
 
     def __str__(self) -> str:
         return f"{self.kind} {self.namespace}/{self.name}" if self.kind else f"the proxy at {self.admin}"
@@ -97,15 +98,16 @@ async def find_proxies(
     Raises:
         StartError: there is no proxy, or none with such a name (exit code 69).
     """
-    proxies = [proxy for name in names if (proxy := _proxy_at_address(name)) is not None]
-    local_names = [name for name in names if _proxy_at_address(name) is None]
-    if local_names or not names:
-        user_proxies = await _running_proxies(directory, on_hanging, seconds)
-        for name in local_names or [""]:
-            matching = select_proxies(user_proxies, partial(_has_name, name=name)) if name else user_proxies
-            if not matching:
-                raise StartError(_not_found_message(name, user_proxies), exit_code=UNREACHABLE)
-            proxies += matching
+    addressed = [proxy for name in names if (proxy := _proxy_at_address(name)) is not None]
+    local_names = [name for name in names if _proxy_at_address(name) is None] if names else [""]
+    user_proxies = await _running_proxies(directory, on_hanging if local_names else lambda _pid: None, seconds)
+    secrets = {proxy.admin: proxy.owner_secret for proxy in user_proxies}
+    proxies = [attrs.evolve(proxy, owner_secret=secrets.get(proxy.admin, "")) for proxy in addressed]
+    for name in local_names:
+        matching = select_proxies(user_proxies, partial(_has_name, name=name)) if name else user_proxies
+        if not matching:
+            raise StartError(_not_found_message(name, user_proxies), exit_code=UNREACHABLE)
+        proxies += matching
     return tuple(dict.fromkeys(proxies))
 
 
@@ -125,27 +127,8 @@ def _proxy_at_address(text: str) -> AdminEndpoint | None:
 
 
 async def _running_proxies(directory: Path, on_hanging: Callable[[int], None], seconds: float) -> list[AdminEndpoint]:
-    proxies = []
-    # Several proxies may share a process.
-    hanging: set[int] = set()
-
-    async def greet(channel: Channel) -> None:
-        with closing(channel), trio.move_on_after(seconds) as scope:
-            greeting = await read_greeting(channel)
-            if greeting is not None and greeting.admin:
-                proxies.append(_proxy_from_greeting(greeting))
-        if scope.cancelled_caught:
-            hanging.add(pid_by_channel[channel])
-
-    # A process that hangs must not delay the others.
-    pid_by_channel = {
-        channel: channel.peer_process or 0 for channel in map(Channel, connect_running_processes(directory))
-    }
-    async with trio.open_nursery() as nursery:
-        for channel in pid_by_channel:
-            nursery.start_soon(greet, channel)
-    for pid in sorted(hanging):
-        on_hanging(pid)
+    greetings = await read_greetings(directory, on_hanging, seconds)
+    proxies = [_proxy_from_greeting(greeting) for greeting in greetings if greeting.admin]
     return sorted(proxies, key=lambda proxy: (proxy.namespace, proxy.name, proxy.pid))
 
 
@@ -154,7 +137,16 @@ def _proxy_from_greeting(greeting: Greeting) -> AdminEndpoint:
     if is_wildcard_host(admin.host):
         admin = Address("127.0.0.1", admin.port)
     name = _UPSTREAM_ADDRESS_SUFFIX.sub("", identity.name)
-    return AdminEndpoint(name, identity.namespace, identity.kind, admin, greeting.pid, greeting.node, greeting.release)
+    return AdminEndpoint(
+        name,
+        identity.namespace,
+        identity.kind,
+        admin,
+        greeting.pid,
+        greeting.node,
+        greeting.release,
+        greeting.owner_secret,
+    )
 
 
 def _has_name(proxy: AdminEndpoint, name: str, *, by_pod: bool) -> bool:
@@ -192,7 +184,9 @@ async def client_of(
         ReleaseTooOldError: the proxy is too old, and ``any_release`` is False.
     """
     credential = deps.port_access.admin_credential
-    headers = (("authorization", f"Bearer {credential}"),) if credential else ()
+    headers = owner_headers(proxy.owner_secret)
+    if credential:
+        headers += (("authorization", f"Bearer {credential}"),)
     service = Service(str(proxy), f"http://{proxy.admin}/", headers=headers, limits=LIMITS)
     with closing(ServiceClient(service, client_context(deps))) as client:
         if not any_release and is_too_old(proxy.release or await fetch_proxy_release(client)):

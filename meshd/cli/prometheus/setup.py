@@ -67,15 +67,14 @@ def find_access(console: Address | None, credential_file: Path | None, directory
     with acting_as(user) if user else nullcontext():
         local = find_local_control_plane(announce=console is None)
     console = _reachable(console or _console_of(local))
-    if credential_file is not None:
-        credentials = [_read(credential_file).strip()]
-    else:
-        stored = directory / CREDENTIAL_FILE
-        credentials = ["", *([_read(stored).strip()] if stored.exists() else ())]
-    access = next(filter(None, (_try_access(console, each) for each in credentials)), None)
-    if access is None and credential_file is None and local is not None and _has_console(local, console):
-        with acting_as(user) if user else nullcontext():
-            credential = _add_viewer(Path(local.state))
+    file = credential_file or directory / CREDENTIAL_FILE
+    access = _try_access(console, _read(file).strip()) if credential_file or file.exists() else None
+    if access is None and credential_file is None:
+        credential = ""
+        # The console may trust this command without a credential, but Prometheus has its own user.
+        if local is not None and _has_console(local, console):
+            with acting_as(user) if user else nullcontext():
+                credential = _add_viewer(Path(local.state))
         access = _try_access(console, credential)
     if access is None:
         raise StartError(

@@ -34,12 +34,13 @@ class _Series:
 class RepeatedFailures:
     """The failed attempts by host. Times are seconds on a steady clock."""
 
+    _max_pause: float = MAX_PAUSE
     _series: dict[str, _Series] = attrs.field(factory=dict, init=False)
 
     def count(self, host: str, problem: str, now: float) -> None:
         """Count a failed attempt."""
         before = self._series.pop(host, None)
-        if before is None or now - before.last > MAX_PAUSE:
+        if before is None or now - before.last > self._max_pause:
             before = _Series(now, now, 0, problem)
         put_newest(self._series, host, _Series(before.first, now, before.attempts + 1, problem), MAX_HOSTS)
 
@@ -57,7 +58,9 @@ class RepeatedFailures:
         return {
             host: each.problem
             for host, each in sorted(self._series.items())
-            if now - each.last <= MAX_PAUSE and each.last - each.first >= MIN_DURATION and each.attempts >= MIN_ATTEMPTS
+            if now - each.last <= self._max_pause
+            and each.last - each.first >= MIN_DURATION
+            and each.attempts >= MIN_ATTEMPTS
         }
 
 

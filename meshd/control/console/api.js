@@ -1,6 +1,7 @@
 // Requests to the control plane, with the credential of the operator. Pages get their data through data.js.
 
 const KEY = "meshd-credential";
+const OWNER_KEY = "meshd-owner";
 const TIMEOUT_MS = 15_000;
 /** Every operator may read this, and it does not depend on the mesh. */
 const CREDENTIAL_CHECK = "debug/advice";
@@ -40,6 +41,15 @@ export const credential = {
   },
 };
 
+/** Keeps the secret of the link that meshd prints for its own user, and removes it from the address. Returns whether it had one. */
+export function takeOwnerSecret() {
+  const secret = /^#owner=([0-9a-f]+)/.exec(location.hash)?.[1];
+  if (!secret) return false;
+  sessionStorage.setItem(OWNER_KEY, secret);
+  history.replaceState(null, "", "#/");
+  return true;
+}
+
 async function isAccepted(bearer, signal) {
   try {
     await send(CREDENTIAL_CHECK, bearer, { signal });
@@ -71,6 +81,8 @@ export async function ask(path, options) {
 
 async function send(path, bearer, { body, signal, timeout = TIMEOUT_MS }) {
   const headers = bearer ? { authorization: `Bearer ${bearer}` } : {};
+  const ownerSecret = sessionStorage.getItem(OWNER_KEY);
+  if (ownerSecret) headers["x-meshd-owner-token"] = ownerSecret;
   const limits = [AbortSignal.timeout(timeout), ...(signal ? [signal] : [])];
   const options = { headers, signal: AbortSignal.any(limits), cache: "no-store" };
   if (body !== undefined) Object.assign(options, { method: "POST", body: JSON.stringify(body) });

@@ -1,7 +1,7 @@
 // The frame: opens the page of the address, draws it when its state or data changes, and shows the age of the data.
 
 import * as address from "./address.js";
-import { credential } from "./api.js";
+import { credential, takeOwnerSecret } from "./api.js";
 import { isPaused, pause, Source, watch } from "./data.js";
 import { h, removeSpace, renew, renewInPlace } from "./dom.js";
 import { sentence, timeOf } from "./format.js";
@@ -150,7 +150,7 @@ function saveScroll() {
   if (restoredWith) address.saveScroll();
 }
 
-addEventListener("hashchange", open);
+addEventListener("hashchange", () => (takeOwnerSecret() ? reloadAll() : open()));
 addEventListener("statechange", ({ detail }) => {
   if (detail.reload) source.reset(page.query());
   else source.select(page.query?.());
@@ -176,6 +176,7 @@ document.getElementById("skip").addEventListener("click", (event) => {
 
 // The browser would restore the position before the data is there.
 history.scrollRestoration = "manual";
+takeOwnerSecret();
 verdict.reset();
 open();
 watch(drawAge);

@@ -18,7 +18,7 @@ from meshd.certs.x509.crypto import describe
 from meshd.config.model.findings import Finding
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
-from meshd.control.api.handshakes import RootMismatches
+from meshd.control.api.handshakes import RepeatedFailures, RootMismatches
 from meshd.control.api.operator.serving import serving_proxies
 from meshd.control.api.orders import CertificateOrders
 from meshd.control.api.proxy.handlers import SecretLookup
@@ -90,6 +90,9 @@ if TYPE_CHECKING:
 
 PROBE_MAX_AGE: Final = 1.0
 """Seconds for which workloads get the last result of the probes, so that many of them cause few probes."""
+MAX_DISCOVERY_PAUSE: Final = 90.0
+"""Seconds. By default, Prometheus asks for its targets once a minute."""
+DISCOVERY_HINT: Final = "run `sudo meshd prometheus`, or give Prometheus a credential from `meshd operator add`"
 CACHED_PROBE_MAX_AGE: Final = 30.0
 """The same for consoles, which ask all day."""
 START_TIMEOUT: Final = 25.0
@@ -143,6 +146,8 @@ class Health:
     webhooks: WebhookCaBundleUpdater | None
     notifier: Notifier | None
     mismatches: RootMismatches = attrs.field(factory=RootMismatches, init=False)
+    refused_discovery: RepeatedFailures = attrs.field(factory=lambda: RepeatedFailures(MAX_DISCOVERY_PAUSE), init=False)
+    """The requests for Prometheus' targets that lack a credential."""
     capture: CaptureCheck = attrs.field(init=False)
     _state_check: StateCheck = attrs.field(init=False)
     _problems: Problems = attrs.field(factory=process_problems, init=False)
@@ -225,7 +230,7 @@ class Health:
         lines = (
             *local_lines,
             *check_instances(self.inventory, outages, explained),
-            *label(Check.CONSOLE, self.warnings),
+            *label(Check.CONSOLE, self._check_console()),
             *label(Check.ROOTS, self._check_roots()),
             *label(Check.PROXIES, self._check_proxies()),
             *label(Check.NODE_CAPTURE, self.capture.check()),
@@ -355,6 +360,14 @@ class Health:
     def member_problems(self) -> Mapping[str, str]:
         """Return the members of the store's etcd with their problems."""
         return self.etcd_members.problems if self.etcd_members else {}
+
+    def _check_console(self) -> Iterator[Line]:
+        yield from self.warnings
+        refused = self.refused_discovery.problems(trio.current_time())
+        text = "Prometheus gets no list of its targets, so metrics and alerts will be missing"
+        yield from report(
+            CONTROL, WARNING, text, (f"{host}: {reason}" for host, reason in refused.items()), DISCOVERY_HINT
+        )
 
     def _check_roots(self) -> Iterator[Line]:
         roots = set(self.rotation.report.roots)

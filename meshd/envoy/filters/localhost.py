@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from meshd.envoy.filters.rbac import ConnectionOrigin, RuleWriter, cidr, denied_by, rbac_filter
 from meshd.envoy.filters.rbac_matchers import PERMISSIONS
 from meshd.envoy.values import Json, string_matcher
-from meshd.policy.localhost import LOCAL_AUTHORITY, NAME, REASON
+from meshd.policy.localhost import LOCAL_AUTHORITY, LOOPBACK_ENTRY, NAME, REASON
 from meshd.protocol.snapshot.filters import AuthorizationRule, LocalSites, Source
 from meshd.protocol.snapshot.matches import StringMatch
 
@@ -20,16 +20,23 @@ def local_sites_filters(spec: LocalSites, origin: ConnectionOrigin) -> list[Json
             return {"header": {"name": ":authority", "string_match": string_matcher(match)}}
         return {"requested_server_name": string_matcher(match)}
 
+    is_local_site = [has_host(LOCAL_AUTHORITY), PERMISSIONS.any_of([*map(has_host, spec.hosts)])]
+
     def policy(destination: Json, clients: Sequence[str]) -> Json:
         others = (Source(not_ip_blocks=tuple(clients)), Source(not_remote_ip_blocks=tuple(clients)))
         written = RuleWriter(origin, denies=True).policy(AuthorizationRule(sources=others))
-        is_site = PERMISSIONS.any_of([*map(has_host, spec.hosts)])
-        return written | {"permissions": [PERMISSIONS.all_of([has_host(LOCAL_AUTHORITY), is_site, destination])]}
+        return written | {"permissions": [PERMISSIONS.all_of([*is_local_site, destination])]}
 
     # Envoy cannot compare the two addresses of a connection, so each address of the machine has its own policy.
     destinations = {address: {"destination_ip": cidr(address)} for address in spec.own_addresses}
     policies = {f"{NAME}-{address}": policy(test, (*spec.clients, address)) for address, test in destinations.items()}
     policies[NAME] = policy(PERMISSIONS.negate(PERMISSIONS.any_of([*destinations.values()])), spec.clients)
+    if origin.http and not origin.trusted_hops:
+        # The last entry is the peer, which Envoy has appended.
+        only_loopback = {"safe_regex": {"regex": f"({LOOPBACK_ENTRY},)*[^,]*"}}
+        names_other = {"header": {"name": "x-forwarded-for", "string_match": only_loopback, "invert_match": True}}
+        permission = PERMISSIONS.all_of([*is_local_site, names_other])
+        policies[f"{NAME}-forwarded"] = {"permissions": [permission], "principals": [{"any": True}]}
     return [rbac_filter(origin, rules={"action": "DENY", "policies": policies})]
 
 

@@ -56,6 +56,8 @@ class ConnectionOrigin:
     listener: str = ""
     chain: str = ""
     """The name of the listener and the ``FilterChain.kind``, with which the supervisor finds the routes."""
+    trusted_hops: int = 0
+    """See ``HttpManager.trusted_hops``."""
 
 
 @attrs.frozen

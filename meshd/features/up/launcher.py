@@ -32,7 +32,7 @@ from meshd.features.up.output import Output
 from meshd.features.up.plan import Command, Layout, UpSettings
 from meshd.features.up.processes import Starter
 from meshd.features.up.procfile import Entry
-from meshd.features.up.project import Project, mark_project, read_project, write_project
+from meshd.features.up.project import Project, fetch_project, mark_project, read_project, write_project
 from meshd.features.up.runner.children import Children
 from meshd.features.up.runner.ports import PortReservations
 from meshd.features.up.runner.session import Session, advertise, run_launcher
@@ -40,7 +40,6 @@ from meshd.features.up.server import Server
 from meshd.features.up.supervisor import Supervisor
 from meshd.internals.switch import without_settings
 from meshd.net import open_files
-from meshd.net.address import Address
 from meshd.net.owners import run_job
 from meshd.streams import wait_for_readers
 
@@ -84,7 +83,7 @@ def run(settings: UpSettings) -> int:
         write_project(runtime, project)
         excluded = tuple(entry for entry in entries if entry not in started)
         layout = Layout(started, excluded, runtime, gateway, console, notes, contested)
-        return run_launcher(partial(_main, layout, settings))
+        return run_launcher(partial(_main, layout, project, settings))
 
 
 def _report(text: str) -> None:
@@ -155,18 +154,18 @@ def _join_running_mesh(settings: UpSettings) -> NoReturn:
     if settings.changes_mesh:
         raise StartError(f"{problem}, and flags cannot change its mesh: {hint}, or give only the command")
     _check_command(settings.command, project.ports)
-    run_launcher(partial(_check_configuration, Address.parse(control.console)))
+    run_launcher(partial(_check_configuration, control))
     _report(f"{problem}, so the command uses that mesh")
-    for note in application_variables(project, plan.COMMAND_SERVICE, {}).notes:
+    for note in application_variables(fetch_project(place.runtime), plan.COMMAND_SERVICE, {}).notes:
         _report(note)
     arguments = plan.client_command(settings.command)
     wait_for_readers()
     os.execve(arguments[0], arguments, _environment(place.runtime))  # noqa: S606 - our own command line
 
 
-async def _check_configuration(console: Address) -> int:
+async def _check_configuration(control: discovery.LocalDescriptor) -> int:
     async with open_dependencies() as deps:
-        await MeshClient(deps).check_configuration(console)
+        await MeshClient(deps).check_configuration(control)
     return 0
 
 
@@ -186,7 +185,7 @@ def _environment(runtime: Path) -> Mapping[str, str]:
     return without_settings(os.environ) | {RUNTIME_VARIABLE: str(runtime)}
 
 
-async def _main(layout: Layout, settings: UpSettings) -> int:
+async def _main(layout: Layout, project: Project, settings: UpSettings) -> int:
     # With a command, standard output belongs to it.
     stream = sys.stderr if settings.command else sys.stdout
     output = Output(stream, [entry.name for entry in layout.entries], colour=settings.colour)
@@ -196,7 +195,7 @@ async def _main(layout: Layout, settings: UpSettings) -> int:
         async with open_dependencies() as deps, trio.open_nursery() as output_nursery:
             starter = Starter(session.children, output, output_nursery, resources, settings.verbose)
             procfile = settings.procfile or files.find_procfile()
-            supervisor = Supervisor(layout, settings.command, session, starter, MeshClient(deps), procfile)
+            supervisor = Supervisor(layout, settings.command, session, starter, MeshClient(deps), procfile, project)
             output_nursery.start_soon(run_job, Server(supervisor).run)
             code = await session.run(supervisor.run)
             output_nursery.cancel_scope.cancel()

@@ -77,11 +77,9 @@ def variable_notes(environ: Mapping[str, str], wanted: Mapping[str, int], ports:
             yield f"port {wanted[service]} is in use, so {service} gets PORT={port}"
 
 
-def welcome_lines(layout: Layout) -> str:
+def welcome_lines(layout: Layout, console_link: str) -> str:
     """The announcement of a mesh that is ready."""
-    lines = [
-        f"the mesh runs with mutual TLS, and watches ./{STORE} for YAML files; its console is at http://{layout.console}/"
-    ]
+    lines = [f"the mesh runs with mutual TLS, and watches ./{STORE} for YAML files; its console is at {console_link}"]
     lines += layout.notes
     for entry in layout.excluded:
         command = f"meshd run --service {entry.service} --upstream auto -- sh -c {shlex.quote(entry.command)}"

@@ -30,7 +30,7 @@ from meshd.features.up import checkouts
 from meshd.features.up.dotenv import Variables
 from meshd.features.up.files import read_variables
 from meshd.features.up.plan import COMMAND_SERVICE
-from meshd.features.up.project import Project, read_project
+from meshd.features.up.project import Project, fetch_project, read_project
 from meshd.features.up.runner.ports import HOST, PortReservations, bind_problem_at
 from meshd.features.up.runner.session import READY_TIMEOUT, wait_control_plane
 from meshd.net.address import Address
@@ -84,7 +84,7 @@ def join_mesh(
     settings: SidecarSettings, command: Sequence[str], runtime: Path, control: ControlAccess
 ) -> tuple[SidecarSettings, Application]:
     """As ``join_project``, for a control plane that runs. The caller stops the sidecar when the mesh ends."""
-    project = read_project(runtime)
+    project = fetch_project(runtime)
     service = settings.workload.service
     own = {RUNTIME_VARIABLE: str(runtime)}
     if port := project.ports.get(service):

@@ -18,7 +18,8 @@ BYTES_ENCODING: Final = "latin-1"
 class Request(NamedTuple):
     """What a command asks for."""
 
-    action: Literal["restart", "logs", "attach"]
+    action: Literal["restart", "logs", "attach", "pipes"]
+    """``pipes`` gets ``Project.piped`` as JSON."""
     names: list[str]
     follow: bool = False
     tail: int | None = None

@@ -5,14 +5,23 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import socket
 from collections.abc import Mapping, Sequence
 from pathlib import Path
+from typing import Final
 
 import attrs
 
 from meshd.app.project import FILE, MARK, USED_RUNTIME
 from meshd.control import discovery
 from meshd.disk import files
+from meshd.disk.socket_paths import short_path
+from meshd.errors import UNREACHABLE, StartError
+from meshd.features.up.messages import SOCKET, Reply, Request, encode
+from meshd.text import first_names
+from meshd.units import SECONDS
+
+LAUNCHER_TIMEOUT: Final = 30 * SECONDS
 
 
 @attrs.frozen
@@ -33,14 +42,36 @@ class Project:
 
 
 def write_project(runtime: Path, project: Project) -> None:
-    """Store the description in the runtime directory of its mesh."""
-    files.write(runtime / FILE, json.dumps(attrs.asdict(project)).encode(), flush=False)
+    """Store the description in the runtime directory of its mesh, without the texts of pipes.
+
+    A password manager uses a pipe so that its secrets are on no disk.
+    """
+    stored = attrs.evolve(project, piped=dict.fromkeys(project.piped, ""))
+    files.write(runtime / FILE, json.dumps(attrs.asdict(stored)).encode(), flush=False)
 
 
 def read_project(runtime: Path) -> Project:
     """The description in the runtime directory of a mesh."""
     stored = json.loads((runtime / FILE).read_bytes())
     return Project(**{name: stored[name] for name in attrs.fields_dict(Project) if name in stored})
+
+
+def fetch_project(runtime: Path) -> Project:
+    """As ``read_project``, with the texts of pipes, which only the launcher has. Raises StartError."""
+    project = read_project(runtime)
+    if not project.piped:
+        return project
+    try:
+        with socket.socket(socket.AF_UNIX) as sock, short_path(runtime.resolve() / SOCKET) as path:
+            sock.settimeout(LAUNCHER_TIMEOUT)
+            sock.connect(str(path))
+            sock.sendall(encode(Request("pipes", [])))
+            with sock.makefile("rb") as replies:
+                reply = Reply(**json.loads(replies.readline()))
+    except (OSError, ValueError) as error:
+        problem = f"`meshd up` does not send the text of {first_names(list(project.piped))}"
+        raise StartError(f"{problem} ({error}): start it again", exit_code=UNREACHABLE) from error
+    return attrs.evolve(project, piped=json.loads(reply.output))
 
 
 def mark_project(directory: Path, environ: Mapping[str, str]) -> None:

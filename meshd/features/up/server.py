@@ -118,6 +118,8 @@ class Server:
                 await self._restart(client, request)
             elif request.action == "logs":
                 await self._send_logs(client, request, lines)
+            elif request.action == "pipes":
+                await client.send(Reply(json.dumps(self.supervisor.project.piped), code=0))
             else:
                 await self._attach(client, request, lines)
         except (StartError, ConfigError) as error:

@@ -18,10 +18,13 @@ from typing import Final, NamedTuple, NoReturn
 import attrs
 import trio
 
+from meshd.app.hot_restart.protocol import SOCKET_DIRECTORY
+from meshd.app.hot_restart.takeover import read_greetings
 from meshd.app.proxy.command import mesh_variable
 from meshd.app.settings import AUTO_PORT
 from meshd.children import describe_exit, shell_exit_code, wait_exit
 from meshd.config.model.hosts import service_host
+from meshd.control.discovery import console_link
 from meshd.errors import UNREACHABLE, ConfigError, ConnectionLost, StartError
 from meshd.features.up import checkouts, files, plan
 from meshd.features.up.client import MeshClient
@@ -32,9 +35,9 @@ from meshd.features.up.output import Style
 from meshd.features.up.plan import Command, Layout
 from meshd.features.up.processes import Member, Process, ProcessLog, Sidecar, Starter
 from meshd.features.up.procfile import Entry
-from meshd.features.up.project import read_project
+from meshd.features.up.project import Project
 from meshd.features.up.runner.children import Streams
-from meshd.features.up.runner.session import POLL_INTERVAL, READY_TIMEOUT, Session
+from meshd.features.up.runner.session import POLL_INTERVAL, READY_TIMEOUT, Session, wait_control_plane
 from meshd.features.up.terminals import watch_typing
 from meshd.net.address import Address
 from meshd.protocol.snapshot.names import outbound_cluster
@@ -74,6 +77,7 @@ class Supervisor:
     starter: Starter
     client: MeshClient
     procfile: Path
+    project: Project
     _command_code: int | None = attrs.field(default=None, init=False)
     _members: Sequence[Member] = attrs.field(default=(), init=False)
     _gateway: Address | None = attrs.field(default=None, init=False)
@@ -102,9 +106,10 @@ class Supervisor:
             mesh_nursery.start_soon(_fail_on_exit, proxies)
             members = self._members = [starter.start_entry(entry, layout.runtime) for entry in layout.entries]
             await self._wait_ready(gateway_log, [member.sidecar for member in members])
+            descriptor = await wait_control_plane(layout.runtime)
             if self.command:
-                await self.client.check_configuration(layout.console)
-            self.session.report(welcome_lines(layout))
+                await self.client.check_configuration(descriptor)
+            self.session.report(welcome_lines(layout, console_link(descriptor.console, descriptor.secret)))
             for member in members:
                 mesh_nursery.start_soon(self._end_unanswered_input, member)
             mesh_nursery.start_soon(self._watch_typing)
@@ -185,7 +190,7 @@ class Supervisor:
 
     def _check_variables(self, entry: Entry) -> Sequence[str]:
         """The notes about the ``.env`` files. Raises as ``restart``, also for a port of another checkout."""
-        project = read_project(self.layout.runtime)
+        project = self.project
         own = {mesh_variable(service, "URL"): "" for service in project.ports}
         own["PORT"] = str(project.ports[entry.service])
         variables = application_variables(project, entry.service, own)
@@ -290,8 +295,11 @@ class Supervisor:
     async def _wait_endpoints(self, admins: Sequence[Address], entries: Sequence[Entry]) -> None:
         clusters = {outbound_cluster(AUTO_PORT, "", service_host(entry.service, "default")) for entry in entries}
         with trio.move_on_after(ENDPOINT_TIMEOUT):
+            greetings = await read_greetings(self.layout.runtime / SOCKET_DIRECTORY, lambda _pid: None, math.inf)
+            secrets = {greeting.admin: greeting.owner_secret for greeting in greetings}
             for admin in admins:
-                while await self.client.has_empty_cluster(admin, clusters):  # noqa: ASYNC110 - it is another process
+                secret = secrets.get(str(admin), "")
+                while await self.client.has_empty_cluster(admin, secret, clusters):  # noqa: ASYNC110 - it is another process
                     await trio.sleep(POLL_INTERVAL)
 
     async def _release(self, members: Sequence[Member]) -> None:

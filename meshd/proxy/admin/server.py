@@ -114,12 +114,12 @@ class Audience:
     localhost_only: bool = False
     """Only clients on loopback get metrics."""
 
-    def includes(self, client: Client) -> bool:
+    def includes(self, client: Client, headers: Headers) -> bool:
         """Whether a client may learn more than that the process is ready."""
         host = self.open_host
         if host is not None and (is_wildcard_host(host) or host == client.connection.local.host):
             return True
-        return client.is_private
+        return client.is_private(headers)
 
 
 class PageServer:
@@ -234,7 +234,7 @@ class PageServer:
         if head.method.decode("ascii", "replace") not in allowed:
             return Page(f"{path} needs the method {allowed[0]}\n".encode(), 405, allow=", ".join(allowed))
         page = await self.page(path, head.query.decode("ascii", "replace"), head.headers)
-        if page.status == 503 and path in READY_PATHS and not self.audience.includes(client):
+        if page.status == 503 and path in READY_PATHS and not self.audience.includes(client, head.headers):
             # The reason may name addresses and files.
             return Page(b"not ready\n", 503)
         return page
@@ -242,17 +242,17 @@ class PageServer:
     async def _client_refusal(self, client: Client, path: str, headers: Headers) -> str:
         audience = self.audience
         is_admin = self._names is not None
-        if path in METRICS_PATHS and audience.localhost_only and not is_loopback(client.connection.peer.host):
+        if path in METRICS_PATHS and audience.localhost_only and not _is_on_loopback(client, headers):
             return "only requests from localhost are allowed"
         if path in READY_PATHS or (is_admin and audience.access.is_admin_credential(headers.get(b"authorization"))):
             return ""
         if path in METRICS_PATHS:
-            if audience.includes(client):
+            if audience.includes(client, headers):
                 return ""
             return (
                 "only clients with private addresses get metrics: for all clients, start the proxy with --stats :PORT"
             )
-        if is_admin and (distrust := await client.check_user()):
+        if is_admin and (distrust := await client.check_user(headers)):
             return f"{distrust.reason}: {distrust.hint}, or set {CREDENTIAL_VARIABLE} for meshd and its client"
         return ""
 
@@ -278,6 +278,10 @@ class PageServer:
     def _help(self) -> bytes:
         lines = [f"{'POST' if action.changes else 'GET '} {path}" for path, action in sorted(self._routes.items())]
         return ("\n".join(lines) + "\n").encode()
+
+
+def _is_on_loopback(client: Client, headers: Headers) -> bool:
+    return is_loopback(client.connection.peer.host) and client.is_local(headers)
 
 
 def _gzip_page(pieces: Iterable[bytes]) -> Iterator[bytes]:

@@ -286,6 +286,8 @@ class ForwardingHeaders:
         values = headers.take(self._removed)
         if _ATTEMPTS in values:
             self.has_seen_proxy = True
+        if _REAL_IP_OR_FORWARDED in values:
+            exchange.claimed_client = values[_REAL_IP_OR_FORWARDED]
         received = values.get(_XFF, b"")
         client_id = _client_id(values)
         certificates = None

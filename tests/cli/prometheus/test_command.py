@@ -116,21 +116,19 @@ def test_prometheus_follows_the_proxies_and_alerts_name_their_services(tmp_path)
         until(lambda: application.alerts >= {("firing", "A proxy of shop does not respond"), ("firing", gone)})
 
 
-def test_a_credential_is_created_only_when_it_is_needed(tmp_path):
+def test_each_directory_gets_one_credential(tmp_path):
     def run(*flags):
         return finished(tmp_path, "prometheus", "monitoring", *flags)
 
     credential = tmp_path / "monitoring/meshd-credential"
     assert run()[0] == 69
-    with running_control(tmp_path):
-        assert "the control plane lists 1 target\n" in run()[1]
-        assert not credential.exists()
     with running_control(tmp_path / "other", "--private-console") as other:
         console = other.wait_for(r"console=http://(\S+)")[1]
-        with running_control(tmp_path, "--private-console"):
+        # This console trusts the command, but not the user of Prometheus.
+        with running_control(tmp_path):
             assert "--credential-file" in run("--console", console)[1]
             assert not credential.exists()
-            assert run()[0] == 0
+            assert "the control plane lists 1 target\n" in run()[1]
             first = credential.read_text()
             assert "created the viewer prometheus-2" in finished(tmp_path, "prometheus", "second")[1]
             assert (run()[0], credential.read_text()) == (0, first)

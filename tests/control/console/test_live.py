@@ -12,11 +12,12 @@ from pathlib import Path
 import pytest
 import trustme
 
+from meshd.control import discovery
 from tests.control.console.pages import advance, log_in, settle
 from tests.support.builders.sites import Store
 from tests.support.system.browser import Open
 from tests.support.system.http import Handler, ThreadedServer
-from tests.support.system.programs import PATIENCE, finished, running
+from tests.support.system.programs import PATIENCE, finished, running, running_control, until
 
 pytestmark = pytest.mark.slow
 
@@ -78,6 +79,21 @@ def test_from_the_first_proxy_that_is_missing_to_an_operators_look(tmp_path: Pat
         while not outdated.count():
             assert time.monotonic() < deadline
             advance(page, 5)
+
+
+def test_the_printed_link_proves_the_user(tmp_path: Path, look: Open) -> None:
+    with running_control(tmp_path) as control:
+        page = look(at=control.wait_for(r"console=(http://\S+)")[1])
+        # As with the port forwarding of a development container, the console cannot tell who asks.
+        page.set_extra_http_headers({"x-forwarded-for": "192.0.2.1"})
+        page.reload()
+        page.get_by_label("Operator credential").wait_for()
+        descriptor = until(lambda: discovery.find(tmp_path / "run"))
+        page.goto(discovery.console_link(descriptor.console, descriptor.secret))
+        page.get_by_text("No services yet").wait_for()
+        assert "owner" not in page.url
+        page.reload()
+        page.get_by_text("No services yet").wait_for()
 
 
 def test_behind_a_tls_proxy(tmp_path: Path, look: Open) -> None:

@@ -40,6 +40,7 @@ from meshd.control.api.server import (
     serve_request,
 )
 from meshd.control.features import ConsolePage
+from meshd.control.health.checker import DISCOVERY_HINT
 from meshd.control.registry.targets import Relay, control_targets, encode_targets, proxy_targets
 from meshd.control.sources.supervisor import SourceStatus
 from meshd.net.abc import Connection
@@ -76,7 +77,6 @@ SECURITY_HEADERS = (
 
 PUBLIC_PATHS = frozenset({"/ready", "/metrics"})
 """Paths for probes and Prometheus, which send no credential."""
-DISCOVERY_PATH = "/debug/prometheus"
 ONLY_GET = Refusal(405, "method_not_allowed", "only GET")
 READ_METHODS = frozenset({b"GET", b"HEAD"})
 MAX_QUERY_FIELDS = 20
@@ -194,11 +194,11 @@ class OperatorApi:
         if not self._has_allowed_origin(stream, operator=operator):
             raise Refusal(403, "from_a_page", "web pages of other origins cannot use the control plane")
         if not operator:
-            await self._admit_anonymous(client, path_of(stream))
+            await self._admit_anonymous(client, path_of(stream), stream.request.headers)
 
-    async def _admit_anonymous(self, client: Client, path: str) -> None:
+    async def _admit_anonymous(self, client: Client, path: str, headers: Headers) -> None:
         hint = "send the credential from `meshd operator add` in the header authorization: Bearer ..."
-        if path == "/metrics" and not client.is_private:
+        if path == "/metrics" and not client.is_private(headers):
             reason = "clients with public addresses need a credential for metrics"
             client.log_refusal(f"{reason}: {hint}")
             raise Refusal(401, "no_credential", reason, hint=hint)
@@ -206,11 +206,12 @@ class OperatorApi:
             return
         if self._private:
             raise Refusal(401, "no_credential", "only operators can use the console", hint=hint)
-        if path == DISCOVERY_PATH and client.is_local:
-            # Prometheus has its own user, and the list shows no more than the metrics do.
-            return
-        if distrust := await client.check_user():
-            hint = f"{distrust.hint}, or log in with a credential from `meshd operator add`"
+        if distrust := await client.check_user(headers):
+            hint = f"{distrust.hint}, open the link that meshd has printed, or log in with a credential from `meshd operator add`"
+            if path == "/debug/prometheus" and client.is_local(headers):
+                hint = DISCOVERY_HINT
+                host = client.connection.peer.host
+                self._context.health.refused_discovery.count(host, distrust.reason, trio.current_time())
             client.log_refusal(f"{distrust.reason}: {hint}")
             raise Refusal(401, "untrusted_user", distrust.reason, hint=hint)
 

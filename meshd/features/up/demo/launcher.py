@@ -40,7 +40,14 @@ from meshd.features.up.demo.processes import supervise
 from meshd.features.up.demo.tour import Visitor
 from meshd.features.up.runner.children import Children
 from meshd.features.up.runner.ports import PortReservations
-from meshd.features.up.runner.session import POLL_INTERVAL, READY_TIMEOUT, Session, advertise, run_launcher
+from meshd.features.up.runner.session import (
+    POLL_INTERVAL,
+    READY_TIMEOUT,
+    Session,
+    advertise,
+    run_launcher,
+    wait_control_plane,
+)
 from meshd.text import first_names
 
 VISIT_INTERVAL = 1.0
@@ -147,7 +154,9 @@ class Demo:
             start_duration = trio.current_time() - started
             if not settings.check:
                 with advertise(discovery.runtime_directory(os.environ) / DEMO_LINK, self.plan.runtime):
-                    report(_welcome_text(self.plan, start_duration))
+                    control = await wait_control_plane(self.plan.runtime)
+                    console_link = discovery.console_link(control.console, control.secret)
+                    report(_welcome_text(self.plan, console_link, start_duration))
                     with trio.move_on_after(settings.visits):
                         await generate_traffic(visitor)
                     await trio.sleep_forever()
@@ -165,7 +174,8 @@ class Demo:
         with trio.move_on_after(READY_TIMEOUT):
             while True:
                 try:
-                    waiting = await visitor.not_ready()
+                    # A page uses only some of the workloads, so it does not show that the next one will be complete.
+                    waiting = await visitor.not_ready() or await visitor.not_synced()
                     page = None if waiting else await visitor.page()
                     if page is not None and page.is_complete:
                         return
@@ -187,7 +197,7 @@ async def generate_traffic(visitor: Visitor) -> None:
         await trio.sleep(VISIT_INTERVAL)
 
 
-def _welcome_text(plan: Plan, start_duration: float) -> str:
+def _welcome_text(plan: Plan, console_link: str, start_duration: float) -> str:
     count = len(VERSIONS)
     services = len({service for service, _ in VERSIONS})
     store = plan.store
@@ -196,7 +206,7 @@ Bookinfo runs: {services} services in {count} versions with a sidecar each, a ga
 {len(plan.members())} processes on this machine. Ready after {start_duration:.1f} s.
 
   page     {plan.url}
-  map      {plan.console_url}
+  map      {console_link}
            (the services and their requests, in your browser)
   store    {store}
            (Istio's YAML; a new file is active within a second)

@@ -131,11 +131,6 @@ class Plan:
         return f"http://{self.gateway}/productpage"
 
     @property
-    def console_url(self) -> str:
-        """The URL of the console, which begins with a map of the mesh."""
-        return f"http://{Address(HOST, self.console)}/"
-
-    @property
     def admins(self) -> dict[str, Address]:
         """The address of every proxy's admin interface, by its name."""
         addresses = {each.sidecar_name: Address(HOST, each.admin) for each in self.workloads}

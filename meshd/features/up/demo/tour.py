@@ -14,11 +14,13 @@ import signal
 import ssl
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from typing import TypeVar
 
 import attrs
 import trio
 
 from meshd.app.process.runtime import ProcessDependencies, expected_error
+from meshd.control.discovery import console_secret
 from meshd.disk import bounded
 from meshd.durations import describe_duration
 from meshd.errors import ConnectionLost, MeshdError
@@ -26,13 +28,14 @@ from meshd.features.up.demo.page import Hop
 from meshd.features.up.demo.plan import HOST, TOUR_VICTIM, Plan, Workload
 from meshd.features.up.demo.service import demo_client
 from meshd.features.up.runner.children import Children
-from meshd.features.up.runner.session import Report
+from meshd.features.up.runner.session import Report, wait_control_plane
 from meshd.net.abc import Network
+from meshd.net.access import OWNER_HEADER
 from meshd.net.address import Address
 from meshd.net.http.client import HttpClient
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.net.tls.connection import wrap_client
-from meshd.protocol.messages.proxy import read
+from meshd.protocol.messages.proxy import NodesResponse, read
 from meshd.protocol.messages.rollouts import FAILED, PROMOTED, RolloutsResponse
 from meshd.text import format_count
 
@@ -70,6 +73,8 @@ TRAFFIC_INTERVAL = 0.02
 """Seconds between the requests that run during a step."""
 SLOW_TRAFFIC_INTERVAL = 0.15
 """The same while the tour waits for the renewal of a certificate, which takes many seconds."""
+
+T = TypeVar("T")
 
 
 @attrs.frozen
@@ -152,6 +157,18 @@ class Visitor:
             if status != 200:
                 waiting.append(name)
         return waiting
+
+    async def read_console(self, kind: type[T], name: str) -> T:
+        """The message at ``/debug/NAME`` of the console."""
+        control = await wait_control_plane(self.plan.runtime)
+        owner = (OWNER_HEADER.encode(), console_secret(control.secret).encode())
+        _, body = await self.get(Address(HOST, self.plan.console), f"/debug/{name}", headers=(owner,))
+        return read(kind, body.encode())
+
+    async def not_synced(self) -> list[str]:
+        """The proxies whose application does not listen yet, or that do not know all other workloads."""
+        nodes = (await self.read_console(NodesResponse, "nodes")).nodes
+        return [node.name for node in nodes if not (node.healthy and node.status == "SYNCED")]
 
     async def get_as(self, caller: Workload, authority: str, path: str) -> tuple[int, str]:
         """The response that a workload would get from another one, through its own sidecar."""
@@ -298,14 +315,13 @@ class Tour:
         return f"{percent} % of {SAMPLE_PAGES} pages came from v2, whose weight is 20 %"
 
     async def rollout(self) -> str:
-        productpage, console = self.plan.workload("productpage-v1"), Address(HOST, self.plan.console)
+        productpage = self.plan.workload("productpage-v1")
         with self._in_store("details-rollout.yaml"), trio.move_on_after(ROLLOUT_TIMEOUT):
             while True:
                 for _ in range(REQUESTS_PER_STATUS):
                     await self.visitor.get_as(productpage, "details:9080", "/details/0")
                     await trio.sleep(TRAFFIC_INTERVAL)
-                _, body = await self.visitor.get(console, "/debug/rollouts")
-                for row in read(RolloutsResponse, body.encode()).rollouts:
+                for row in (await self.visitor.read_console(RolloutsResponse, "rollouts")).rollouts:
                     if row.phase == FAILED:
                         raise FeatureCheckFailed(row.message)
                     if row.phase == PROMOTED:
