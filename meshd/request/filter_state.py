@@ -184,8 +184,15 @@ class Processes(Protocol):
         """The notes of the processes; None when there is only one process."""
         ...
 
+    def part_of(self, total: int) -> int:
+        """Return the part of this process. The parts of all processes add up to the total."""
+        ...
+
 
 class OneProcess:
     """``Processes`` for a proxy with a single process."""
 
     notes = None
+
+    def part_of(self, total: int) -> int:
+        return total

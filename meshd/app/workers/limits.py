@@ -79,7 +79,11 @@ class WorkerPosition:
         """The share of a limit; 0 (no limit, or nothing) stays 0."""
         if not limit:
             return 0
-        return max(1, limit // self.count + (self.index < limit % self.count))
+        return max(1, self.part_of(limit))
+
+    def part_of(self, total: int) -> int:
+        """An equal part, which may be 0."""
+        return total // self.count + (self.index < total % self.count)
 
 
 def worker_limits(limits: Limits, position: WorkerPosition, *, supervisor: int) -> Limits:
@@ -206,6 +210,7 @@ class SharedCounts(trio.abc.Instrument):
         self._owners = memoryview(memory)[size:].cast("q")
         self._lock = os.dup(descriptor)
         weakref.finalize(self, os.close, self._lock)
+        self.part_of = position.part_of
         self.notes = SharedNotes(memory, position.count * SLOTS * COUNTER_SIZE, position, ahead=ahead)
         numbers = memoryview(memory)[: position.count * SLOTS * COUNTER_SIZE].cast("q")
         rows = [numbers[index * SLOTS : (index + 1) * SLOTS] for index in range(position.count)]

@@ -42,8 +42,9 @@ class Quota:
     A request uses ``cost`` of the amount. With ``costHeader``, it uses the number that the application sends in this
     response header.
 
-    If the control plane does not answer, each proxy accepts requests up to the amount that was left, and reports the
-    used amount later. With ``failureModeDeny``, the proxies answer such requests with 503.
+    If the control plane does not answer, each proxy accepts requests up to the amount that was left, or the whole
+    amount for a consumer that it does not know, and reports them later. With ``failureModeDeny``, the proxies answer
+    such requests with 503.
 
     The control plane counts, unless ``redis`` names a Redis server as ``HOST:PORT``.
 

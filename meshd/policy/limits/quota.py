@@ -1,7 +1,8 @@
 """Quotas: an amount for each consumer in a period, counted by all proxies together.
 
 A request waits only if its proxy has no reserve for its consumer (``policy/limits/leases/client.py``). A
-request that one quota refuses does not count for the others.
+request that one quota refuses does not count for the others. Without a response of the pool, a proxy allows a consumer
+the last known rest, and never more than the amount. Each of its workers has an equal part of the amount.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from meshd.policy.limits.filter import NO_RETRY_HEADER, RESOURCE_EXHAUSTED
 from meshd.policy.limits.leases.client import Demand, LeaseClient, open_lease_client, wait_for_leases
 from meshd.policy.limits.leases.ledger import HeldLease
 from meshd.policy.limits.metrics import policy_name
-from meshd.protocol.messages.quota import SEPARATOR, consumer_name
+from meshd.protocol.messages.quota import SEPARATOR, consumer_name, period_at
 from meshd.protocol.snapshot.filters import Quota, Quotas
 from meshd.protocol.snapshot.matches import Recorder
 from meshd.request.exchange import Exchange, Next, ReadsResponse, Reply, Response
@@ -30,6 +31,7 @@ REFUND_RECHECK_INTERVAL: Final = 5
 """Seconds after which a proxy asks again for a used-up quota with a cost header, because others may have refunded."""
 UNAVAILABLE: Final = 14
 """The gRPC status."""
+NO_RESPONSE: Final = "no response for this consumer yet"
 
 
 class CompiledQuota:
@@ -46,6 +48,10 @@ class CompiledQuota:
         self._readers = tuple(reader_of(attribute) for attribute in quota.by)
         self._cost_header = quota.cost_header.encode()
         self._lease_client: LeaseClient = open_lease_client(quota.allowance, quota.redis, context)
+        self._wall_clock = context.wall_clock
+        requests = quota.allowance.amount // quota.cost
+        # With the remainder of the amount, a process still allows only its part of the requests.
+        self._own_amount = context.processes.part_of(requests) * quota.cost + quota.allowance.amount % quota.cost
 
     def consumer(self, exchange: Exchange) -> str:
         """The consumer of a request."""
@@ -68,23 +74,41 @@ class CompiledQuota:
         if now < share.expires and share.left(now) < quota.cost:
             return self._refuse(share, now)
         # If clients send more new values than the pool can answer in time, some shares have no response yet.
-        failure = self._lease_client.failure or ("" if share.answered_report else "no response for this consumer yet")
+        failure = self._lease_client.failure or ("" if share.answered_report else NO_RESPONSE)
         if failure and quota.failure_deny:
-            remedy = "check Redis" if quota.redis else "run `meshd check`"
-            hint = remedy if self._lease_client.failure else "try again"
-            return Reply(
-                503,
-                b"quota_unknown",
-                headers=((b"retry-after", b"%d" % RETRY_AFTER),),
-                detail="quota_unknown",
-                reason=f"{self.name} cannot be counted: {failure}; {hint}, or remove failureModeDeny",
-                grpc_status=UNAVAILABLE,
-            )
+            return self._refuse_uncounted(", or remove failureModeDeny")
+        return self._check_without_lease(share, now)
+
+    def _check_without_lease(self, share: HeldLease, now: float) -> Reply | None:
+        """Refuse the request if this proxy alone may already have allowed the whole amount."""
+        allowance, cost = self.quota.allowance, self.quota.cost
+        if now >= share.baseline_expires:
+            wall_time = self._wall_clock()
+            _, period_end = period_at(allowance.period, allowance.time_zone, wall_time)
+            share.begin_period(now + period_end - wall_time)
+        if share.unreported_use + cost > allowance.amount:
+            return self._refuse(share, now)
+        if self._lease_client.shares.max_unreported_use(share, now) + cost > self._own_amount:
+            return self._refuse_uncounted(". The consumer may have used it up")
         return None
+
+    def _refuse_uncounted(self, ending: str) -> Reply:
+        failure = self._lease_client.failure
+        hint = "try again"
+        if failure:
+            hint = "check Redis" if self.quota.redis else "run `meshd check`"
+        return Reply(
+            503,
+            b"quota_unknown",
+            headers=((b"retry-after", b"%d" % RETRY_AFTER),),
+            detail="quota_unknown",
+            reason=f"{self.name} cannot be counted: {failure or NO_RESPONSE}; {hint}{ending}",
+            grpc_status=UNAVAILABLE,
+        )
 
     def _refuse(self, share: HeldLease, now: float) -> Reply:
         quota = self.quota
-        retry_after = max(1, math.ceil(share.expires - now))
+        retry_after = max(1, math.ceil(share.baseline_expires - now))
         consumer = MASK if any(map(is_secret_attribute, quota.by)) else share.key.replace(SEPARATOR, ", ")
         consumer_text = f" for {consumer!r}" if quota.by else ""
         return Reply(
@@ -100,16 +124,18 @@ class CompiledQuota:
 
     def headers(self, share: HeldLease, now: float) -> tuple[tuple[bytes, bytes], ...]:
         """The headers with the total amount, the remaining amount, and the seconds until the next period."""
+        amount = self.quota.allowance.amount
+        remaining = share.left(now) if now < share.expires else max(0, amount - share.unreported_use)
         return (
-            (b"x-quota-limit", b"%d" % self.quota.allowance.amount),
-            (b"x-quota-remaining", b"%d" % share.left(now)),
-            (b"x-quota-reset", b"%d" % max(0, math.ceil(share.expires - now))),
+            (b"x-quota-limit", b"%d" % amount),
+            (b"x-quota-remaining", b"%d" % remaining),
+            (b"x-quota-reset", b"%d" % math.ceil(max(0.0, share.baseline_expires - now))),
         )
 
     def take(self, share: HeldLease, now: float, exchange: Exchange) -> float:
         """Count the request. Return the end of the period in which it counts, as far as that is known."""
         self._lease_client.take(share, now, exchange.start_task, self.quota.cost)
-        return share.expires if now < share.expires else math.inf
+        return share.baseline_expires if now < share.baseline_expires else math.inf
 
     def correct_cost(self, share: HeldLease, exchange: Exchange, response: Response, period_end: float) -> None:
         """Correct the cost of the request with the value in the response. The next period gets no refund."""

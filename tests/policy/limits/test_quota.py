@@ -13,6 +13,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
+from meshd.app.workers.limits import WorkerPosition
 from meshd.app.workers.relay import RateLimitRelay, SupervisorPool
 from meshd.control.quotas import counters, leases
 from meshd.policy.context import FilterContext
@@ -21,9 +22,9 @@ from meshd.policy.limits.leases.client import open_lease_client
 from meshd.policy.limits.leases.ledger import LeaseStoreError
 from meshd.policy.limits.quota import CompiledQuota, QuotaFilter
 from meshd.protocol.snapshot.filters import Quota, Quotas
-from meshd.protocol.snapshot.limits import Allowance, LeaseReport
+from meshd.protocol.snapshot.limits import Allowance, Lease, LeaseReport
 from meshd.request.filter_state import FilterStateStore
-from tests.policy.limits.pools import ControlPlanes, Process, Redis, Standalone
+from tests.policy.limits.pools import ControlPlanes, Process, Redis, Standalone, wall_clock
 from tests.support.builders.exchanges import exchange_at
 from tests.support.seeds import more_seeds
 from tests.support.servers.redis import RealRedis, needs_redis
@@ -281,3 +282,85 @@ def test_the_hint_for_a_quota_that_cannot_be_counted_fits_the_cause(redis, failu
     open_lease_client(allowance, redis, context).failure = failure
     reply = quota.check(quota.demand(exchange_at(0.0)).share, 0.0)
     assert reply.reason.endswith(f"; {hint}, or remove failureModeDeny")
+
+
+class Outage:
+    """One process of a proxy whose pool does not respond, unless a test gives it a ``lease``."""
+
+    def __init__(self, nursery, position=None, *, amount=20, cost=1):
+        self.lease, self._nursery = None, nursery
+        quota = Quota(Allowance("Quota default/plans", amount, period="hour"), ("request.headers[customer]",), cost)
+        context = FilterContext(Random(1), processes=position or WorkerPosition(0, 1), wall_clock=wall_clock, pool=self)
+        self._filter = QuotaFilter(Quotas((quota,)), context)
+
+    async def request_leases(self, _allowance, reports):
+        if self.lease is None:
+            raise LeaseStoreError("down")
+        return [self.lease] * len(reports)
+
+    async def call(self, customer):
+        async def application(_exchange):
+            return SimpleNamespace(status=200)
+
+        request = exchange_at(0.0, customer=customer).request
+        exchange = SimpleNamespace(request=request, started=trio.current_time(), start_task=self._nursery.start_soon)
+        return await self._filter(exchange, application)
+
+    async def statuses(self, customer, count=30):
+        return Counter([(await self.call(customer)).status for _ in range(count)])
+
+
+async def test_an_outage_gives_a_new_customer_the_amount_of_each_period(autojump_clock, nursery):
+    proxy = Outage(nursery)
+    await trio.sleep(3590)
+    assert await proxy.statuses("anna") == {200: 20, 429: 10}
+    assert await proxy.statuses("ben") == {200: 20, 429: 10}
+    headers = dict((await proxy.call("anna")).headers)
+    assert (headers[b"retry-after"], headers[b"x-quota-remaining"], headers[b"x-quota-reset"]) == (b"10", b"0", b"10")
+    await trio.sleep(11)
+    assert await proxy.statuses("anna") == {200: 20, 429: 10}
+
+
+async def test_an_outage_gives_a_known_customer_the_rest_and_then_the_next_amount(autojump_clock, nursery):
+    proxy = Outage(nursery)
+    await trio.sleep(3590)
+    proxy.lease = Lease(1, left=5, lasts=10)
+    assert await proxy.statuses("anna", 1) == {200: 1}
+    proxy.lease = None
+    assert await proxy.statuses("anna") == {200: 5, 429: 25}
+    await trio.sleep(11)
+    assert await proxy.statuses("anna") == {200: 20, 429: 10}
+    proxy.lease = Lease(5, left=15, lasts=3000)
+    await trio.sleep(6)
+    assert await proxy.statuses("anna", 5) == {200: 5}, "an operator has reset it meanwhile"
+
+
+@pytest.mark.parametrize(("amount", "cost", "served"), [(20, 1, 20), (2, 1, 2), (20, 15, 1)])
+@pytest.mark.parametrize("is_known", [False, True])
+async def test_all_workers_together_allow_the_amount(autojump_clock, nursery, amount, cost, served, is_known):
+    statuses = Counter()
+    for index in range(3):
+        worker = Outage(nursery, WorkerPosition(index, 3), amount=amount, cost=cost)
+        if is_known:
+            worker.lease = Lease(cost, left=amount, lasts=3000)
+            await worker.call("anna")
+            worker.lease = Lease(0, left=amount, lasts=3000)
+            await trio.sleep(1)
+            worker.lease = None
+        statuses += await worker.statuses("anna", 10)
+    assert statuses[200] == served
+
+
+async def test_a_full_table_gives_no_customer_a_new_amount(autojump_clock, nursery, monkeypatch):
+    monkeypatch.setattr(ledger, "MAX_SHARES", 2)
+    monkeypatch.setattr(ledger, "MAX_EVICTED_SHARES", 0)
+    monkeypatch.setattr(ledger, "hash", lambda key: ord(key[0]), raising=False)
+    proxy = Outage(nursery)
+    await trio.sleep(3590)
+    served = 0
+    for number in range(5):
+        served += (await proxy.statuses("anna", 7))[200]
+        assert [(await proxy.call(f"{name}{number}")).status for name in "xyz"] == [200] * 3
+    assert served == 20
+    await trio.sleep(11)
+    assert await proxy.statuses("anna") == {200: 20, 429: 10}

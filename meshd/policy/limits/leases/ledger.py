@@ -25,6 +25,7 @@ after ``BUCKET_IDLE_TIMEOUT``.
 from __future__ import annotations
 
 import math
+from array import array
 from collections.abc import Callable, Sequence
 from itertools import islice
 from typing import Final, Protocol
@@ -73,6 +74,8 @@ MAX_SHARES: Final = 10_000
 oldest use is evicted."""
 MAX_EVICTED_SHARES: Final = 20_000
 """The evicted shares of a budget that wait for their last report: ten seconds of reports to a control plane."""
+FORGOTTEN_SLOTS: Final = 65_536
+"""The size of the table with the unreported use of forgotten shares: 512 KB."""
 REPORT_INTERVAL: Final = 0.5 * SECONDS
 CHECK_INTERVAL: Final = 0.1 * SECONDS
 """The shortest pause between two checks for shares with something to report."""
@@ -134,6 +137,10 @@ class HeldLease:
     """The available amount while the pool does not respond."""
     offline_time: float = -math.inf
     """When ``offline_amount`` was computed."""
+    baseline: int = 0
+    """For a budget: the part of ``used`` that the pool knows, or that belongs to earlier periods."""
+    baseline_expires: float = -math.inf
+    """The end of the period for which ``baseline`` holds."""
 
     def available(self, now: float) -> int:
         """The number of requests that are possible now."""
@@ -172,6 +179,15 @@ class HeldLease:
     def left(self, now: float) -> int:
         """The remaining amount here and in the pool, as far as it is known."""
         return max(0, self.available(now) + self.lease.left - self.credit)
+
+    @property
+    def unreported_use(self) -> int:
+        """For a budget: what was used in this period, and has no response of the pool."""
+        return self.used - self.baseline
+
+    def begin_period(self, end: float) -> None:
+        """Count from zero, because the pool has not responded in the present period of a budget."""
+        self.baseline, self.baseline_expires = self.used, end
 
     def wanted_reserve(self) -> int:
         """The amount that lasts until the next response and the one after it."""
@@ -212,20 +228,23 @@ class HeldLeases:
         """Before this time, only a request can cause a report. A proxy may have thousands of limits that wait."""
         self._holders = 1
         """The number of holders for the key of the last response."""
+        self._forgotten = array("q")
+        """By the hash of a key, an upper bound for its unreported use before its share was forgotten."""
+        self._forgotten_expires = -math.inf
 
     def touch(self, key: str, now: float, cost: int = 1) -> HeldLease:
         """The share of a key for which a request has arrived."""
         share = self._shares.pop(key, None)
         if share is None:
             share = self._evicted.pop(key, None) or HeldLease(key, self._sequence)
-            self._make_room()
+            self._make_room(now)
         self._shares[key] = share
         self._open[share] = None
         share.demand += cost
         share.last_request = now
         return share
 
-    def _make_room(self) -> None:
+    def _make_room(self, now: float) -> None:
         for _ in range(len(self._shares)):
             if len(self._shares) < MAX_SHARES:
                 return
@@ -233,9 +252,9 @@ class HeldLeases:
             if oldest.open_requests or oldest.waiting_amount:
                 self._shares[oldest.key] = oldest
             else:
-                self._evict(oldest)
+                self._evict(oldest, now)
 
-    def _evict(self, share: HeldLease) -> None:
+    def _evict(self, share: HeldLease, now: float) -> None:
         self._open.pop(share, None)
         self._to_report.pop(share, None)
         if self.allowance.period and not self._is_returned(share) and len(self._evicted) < MAX_EVICTED_SHARES:
@@ -244,6 +263,23 @@ class HeldLeases:
         elif share.used != share.confirmed or share.offline_time > -math.inf:
             # Its lease counts as lent until the pool forgets it.
             self._on_eviction()
+            self._remember_use(share, now)
+
+    def _remember_use(self, share: HeldLease, now: float) -> None:
+        """A consumer must not get a new amount by sending other keys until its share is forgotten."""
+        if not self.allowance.period or now >= share.baseline_expires:
+            return
+        if now >= self._forgotten_expires:
+            self._forgotten = array("q", [0]) * FORGOTTEN_SLOTS
+        self._forgotten_expires = max(self._forgotten_expires, share.baseline_expires)
+        slot = hash(share.key) % FORGOTTEN_SLOTS
+        self._forgotten[slot] = max(self._forgotten[slot], self.max_unreported_use(share, now))
+
+    def max_unreported_use(self, share: HeldLease, now: float) -> int:
+        """Return an upper bound for the use of a key in this period that the pool has not confirmed."""
+        if share.answered_report or now >= self._forgotten_expires:
+            return share.unreported_use
+        return share.unreported_use + self._forgotten[hash(share.key) % FORGOTTEN_SLOTS]
 
     def _is_unconfirmed(self, share: HeldLease) -> bool:
         # A lost response may contain a lease, which the pool of a budget does not take back by itself.
@@ -358,6 +394,7 @@ class HeldLeases:
         share.holds, share.credit = share.holds - paid, share.credit - paid
         # The pool measures the time at the latest from the start of the report.
         share.expires = share.reported_at + lease.lasts
+        share.baseline, share.baseline_expires = report.used, share.expires
         share.empty_until = share.reported_at + lease.wait if lease.wait and share.credit >= 0 else 0.0
         if self._evicted.get(share.key) is share and self._is_returned(share):
             del self._evicted[share.key]
