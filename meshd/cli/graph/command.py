@@ -88,9 +88,11 @@ def print_notes(graph: GraphResponse, selection: tuple[str, ...]) -> None:
     """Say which calls are missing, and which instances do not work."""
     from meshd.cli.graph.client import filter_graph, instances_note
 
-    if filter_graph(graph, selection).edges:
-        for note in filter(None, (*graph.gaps, instances_note(graph, selection))):
-            print_message(note)
+    for gap in graph.gaps:
+        print_message(gap)
+    # The message for an empty graph has this note already.
+    if filter_graph(graph, selection).edges and (note := instances_note(graph, selection)):
+        print_message(note)
 
 
 def _print_graph(subgraph: GraphResponse, empty_message: str) -> None:

@@ -89,6 +89,8 @@ def tap(
     A request through two sidecars has two lines: "out" from the client's sidecar, and "in" from the server's. `meshd
     why ID` explains what the proxies did with it. Tokens, cookies and other credentials are shown as ***. With
     `--output json`, each request is one line.
+
+    With --since, exit code 4 means that no record was found, but a proxy could not be asked.
     """
     from meshd.cli.clients.runner import run_async, while_output_is_open
     from meshd.cli.tap.positions import ResourcePositions

@@ -31,6 +31,7 @@ from meshd.protocol.messages.recorder import (
 from meshd.telemetry.calls.hops import Record
 from meshd.telemetry.recorder.json import MAX_RESPONSE_RECORDS
 from meshd.text import first_names, format_count
+from meshd.unknown import Unknown, UnknownResult
 
 POLL_INTERVAL = 0.25
 """Seconds between two requests for new records."""
@@ -68,7 +69,14 @@ async def tap(options: TapOptions, show: ShowRecord, notify: Notify) -> None:
 
     Raises:
         StartError: there is no proxy, or none responds (exit code 69).
+        UnknownResult: without ``follow``, only a proxy that could not be asked may have a record.
     """
+    hanging: list[str] = []
+
+    def note_hanging(problem: str) -> None:
+        hanging.append(problem)
+        notify(problem)
+
     path = hot_restart_directory(os.environ, announce=True)
     async with open_dependencies() as deps, AsyncExitStack() as clients:
         tapped: set[Address] = set()
@@ -78,7 +86,7 @@ async def tap(options: TapOptions, show: ShowRecord, notify: Notify) -> None:
                 # A proxy that hangs is reported only at the start, and must not delay the requests of others.
                 running = await find_proxies(options.names, path, lambda _pid: None, POLL_INTERVAL)
             else:
-                running = await find_proxies(options.names, path, report_hanging(notify))
+                running = await find_proxies(options.names, path, report_hanging(note_hanging))
             new_proxies = {proxy.admin: proxy for proxy in running if proxy.admin not in tapped}
             tapped.update(new_proxies)
             return [
@@ -89,7 +97,7 @@ async def tap(options: TapOptions, show: ShowRecord, notify: Notify) -> None:
         proxies = await find_new()
         if options.follow:
             notify(f"watching {format_count(len(proxies), 'proxy', 'proxies')}; Ctrl-C stops")
-        await watch(proxies, options, show, notify, find_new)
+        await watch(proxies, options, show, notify, find_new, hanging=len(hanging))
 
 
 def report_hanging(notify: Notify) -> Callable[[int], None]:
@@ -112,8 +120,14 @@ async def watch(
     show: ShowRecord,
     notify: Notify,
     find_new: Callable[[], Awaitable[Sequence[TappedProxy]]] | None = None,
+    *,
+    hanging: int = 0,
 ) -> None:
-    """Poll the proxies, and show their new records. ``find_new`` finds new proxies; it raises StartError when there is none at all."""
+    """Poll the proxies, and show their new records.
+
+    ``find_new`` finds new proxies; it raises StartError when there is none at all. ``hanging``: the number of processes
+    whose proxies could not be found.
+    """
     started = searched_at = trio.current_time()
     is_first, overflow_reported = True, False
     while True:
@@ -130,12 +144,21 @@ async def watch(
         is_first = False
         if not options.follow:
             if not records:
-                notify("the proxies have no record of such a request")
+                unasked = sum(bool(tapped.problem or tapped.recording_problem) for tapped in proxies)
+                _report_no_record(unasked + hanging, notify)
             return
         if not overflow_reported and not options.filters and any(tapped.shown.missed for tapped in proxies):
             overflow_reported = True
             notify(OVERFLOW_MESSAGE)
         await trio.sleep(POLL_INTERVAL)
+
+
+def _report_no_record(unasked: int, notify: Notify) -> None:
+    """``unasked``: the number of proxies that have not responded, or do not record. Earlier messages have the reasons."""
+    if unasked:
+        missing = f"the records of {format_count(unasked, 'proxy', 'proxies')} are missing"
+        raise UnknownResult([Unknown(missing, "use the access log instead")], "no record was found")
+    notify("the proxies have no record of such a request")
 
 
 async def _poll(
@@ -280,7 +303,11 @@ class MeshTapOutput:
     _not_recording: frozenset[NotRecording] = frozenset()
 
     def show_response(self, response: TapResponse, *, first: bool, live: bool, filtered: bool) -> None:
-        """Print new requests, the oldest first."""
+        """Print new requests, the oldest first.
+
+        Raises:
+            StartError: there are none, no more will come, and not every proxy could be asked.
+        """
         self._error = ""
         if first:
             for line in _response_notices(response, live=live):
@@ -300,9 +327,9 @@ class MeshTapOutput:
             self._overflow_reported = True
             self.notify(OVERFLOW_MESSAGE)
         if not live and not records:
-            self.notify(
-                "the proxies have no record of such a request" if response.queried + response.older else NO_PROXIES
-            )
+            if not response.queried + response.older:
+                raise StartError(NO_PROXIES, exit_code=UNREACHABLE)
+            _report_no_record(response.silent + response.older + len(not_recording), self.notify)
 
     def report_error(self, problem: str) -> None:
         """Report a missing response, once until there is a response again."""

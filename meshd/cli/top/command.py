@@ -60,6 +60,6 @@ def _print_once(graph: GraphResponse, ranking: Ranking) -> None:
 
     if ranking.edges:
         print("\n".join(page_lines(graph, ranking, terminal_width())))
-        print_notes(graph, ranking.names)
     else:
         print_message(no_calls_message(graph, ranking.names))
+    print_notes(graph, ranking.names)

@@ -106,6 +106,10 @@ async def test_a_proxy_that_begins_later_is_seen_and_a_silent_one_told_of_once(
         with pytest.raises(StartError, match="no proxy responds"):
             await watch([TappedProxy(gone, client)], TapOptions((), follow=False), show, told.append)
         autojump_clock.rate = 0
+        for others, hanging in (([TappedProxy(gone, client)], 0), ([], 1)):
+            proxies = [TappedProxy(PROXY, console.client), *others]
+            with pytest.raises(StartError, match=r"unknown.*the records of 1 proxy are missing"):
+                await watch(proxies, TapOptions((), follow=False), show, told.append, hanging=hanging)
         told.clear()
         silent = TappedProxy(gone, client)
         silent.due = trio.current_time() + 1

@@ -10,7 +10,8 @@ import pytest
 
 from meshd.cli.clients.proxy import AdminEndpoint
 from meshd.cli.tap.watch import OVERFLOW_MESSAGE, MeshTapOutput
-from meshd.protocol.messages.recorder import ProxyTapResult, TappedRequest, TapResponse
+from meshd.errors import StartError
+from meshd.protocol.messages.recorder import NotRecording, ProxyTapResult, TappedRequest, TapResponse
 from tests.support.builders.exchanges import finished, recorded
 
 FIELDS = attrs.fields_dict(TappedRequest)
@@ -62,11 +63,28 @@ def test_what_cannot_be_shown_is_told_of_once(filtered: bool, messages: list[str
     assert screen.messages == messages
 
 
-def test_who_cannot_be_asked_is_told_of() -> None:
+@pytest.mark.parametrize(
+    ("response", "exit_code", "message"),
+    [
+        (answer(older=3), 4, "3 proxies of an older release cannot be queried"),
+        (TapResponse((), 2, 2, 0, False), 4, "2 of 2 proxies did not respond"),
+        (TapResponse((), 2, 1, 0, False), 4, "the records of 1 proxy are missing"),
+        (TapResponse((), 1, 0, 0, False, (NotRecording("door", "--envoy"),)), 4, "door cannot record requests"),
+        (TapResponse((), 0, 0, 0, False), 69, "no proxy is connected"),
+    ],
+)
+def test_no_record_is_no_result_if_a_proxy_cannot_be_asked(response, exit_code, message) -> None:
     screen = Screen()
-    screen.output.show_response(answer(older=3), first=True, live=False, filtered=False)
-    assert screen.messages[0].startswith("3 proxies of an older release cannot be queried")
-    assert screen.messages[1] == "the proxies have no record of such a request"
+    with pytest.raises(StartError) as raised:
+        screen.output.show_response(response, first=True, live=False, filtered=False)
+    assert raised.value.exit_code == exit_code
+    assert message in " ".join((*screen.messages, str(raised.value)))
+
+
+def test_no_record_is_a_result_if_all_proxies_respond() -> None:
+    screen = Screen()
+    screen.output.show_response(answer(), first=True, live=False, filtered=False)
+    assert screen.messages == ["the proxies have no record of such a request"]
 
 
 def test_a_control_plane_that_is_away_is_told_of_once_each_time() -> None:
