@@ -60,6 +60,10 @@ def _operators(cluster: Cluster, home: Path, url: str) -> None:
     assert (code, yaml.safe_load(text)["spec"]) == (0, direct_response("second")["spec"])
     assert "VirtualService default/answer" in finished(home, "history", "-o", "json")[1]
     (home / "route.yaml").write_text(json.dumps(direct_response("third")))
+    (home / "present.yaml").write_text(json.dumps(direct_response("second")))
+    assert finished(home, "wait", "-f", "present.yaml")[0] == 0
+    code, text = finished(home, "wait", "-f", "route.yaml", "--timeout", "1")
+    assert (code, "does not have VirtualService default/answer as in your files" in text) == (1, True), text
     code, text = finished(home, "diff", "-f", "route.yaml")
     assert (code, "+        string: third" in text, "MD0132" in text) == (1, True, True), text
     code, text = finished(home, "apply", "-f", "route.yaml")
@@ -85,5 +89,9 @@ def _services(cluster: Cluster, home: Path) -> None:
     assert not known()
     cluster.create(SERVICES, "shop", spec={"ports": [{"name": "http", "port": 8080}]})
     until(known)
+    service = "{apiVersion: v1, kind: Service, metadata: {name: shop}, spec: {ports: [{name: http, port: 8080}]}}"
+    (home / "service.yaml").write_text(service)
+    code, text = finished(home, "wait", "-f", "service.yaml", "--timeout", "5")
+    assert code == 0, text
     cluster.ask("DELETE", f"{SERVICES}/shop")
     until(lambda: not known())

@@ -9,7 +9,7 @@ import attrs
 
 from meshd.app.control.ca import Ca
 from meshd.app.control.console import console_handlers
-from meshd.app.control.effects import effect_of
+from meshd.app.control.effects import MeshEffects
 from meshd.app.control.health import CheckMetrics
 from meshd.app.control.kubernetes.store import create_account_reviewer, is_kubernetes
 from meshd.app.control.local import serve_owner
@@ -102,7 +102,8 @@ def create_context(
         peers=registry.peers,
         findings=pipeline,
         changer=pipeline.changer,
-        effect_of=lambda document: effect_of(document, publisher.mesh),
+        effects=MeshEffects(lambda: publisher.mesh, pipeline.changer.deps.documents),
+        store_problem=pipeline.store_copy.problem,
         ordered=health.orders,
         features=health.features,
         inventory=registry.inventory,

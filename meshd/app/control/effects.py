@@ -1,18 +1,21 @@
 """Decides which proxies and calls resources can affect.
 
-``effect_of`` answers for ``meshd wait``, and ``scope_of`` for the guards of changes. Both use ``_selector_of``.
+``MeshEffects`` answers for ``meshd wait``, and ``scope_of`` for the guards of changes. Both use ``_selector_of``.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final
 
 import attrs
 
 from meshd.analysis.traffic.changes import WORKLOAD_POLICY_KINDS, ChangedResources
 from meshd.analysis.traffic.gateways import affected_hosts, redirect_loops
+from meshd.config.compiler.origins import Origins
 from meshd.config.compiler.policies.selection import applies_to
+from meshd.config.compiler.servers import GatewayServerOnPort, servers_of
+from meshd.config.compiler.tls import certificate_names
 from meshd.config.compiler.view import targets_of
 from meshd.config.kinds.networking.virtual_service import VirtualService
 from meshd.config.kinds.security import PeerAuthentication
@@ -22,14 +25,18 @@ from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import GATEWAY, ProxyAttributes
 from meshd.config.model.resource import NamedResource, selector_labels, target_refs
 from meshd.config.model.routing.rules import routed_hosts
-from meshd.config.model.secrets import split_secret_name
+from meshd.config.model.secrets import policy_secret, split_secret_name
 from meshd.config.yaml.document import Document
 from meshd.control.graph.builder import CallReports
 from meshd.control.guards.rises import Scope
 from meshd.control.registry.status import Node, workload_of
 from meshd.control.sources.sidecars.workloads import ORIGIN
-from meshd.control.store.absent import EVERY_EFFECT, NO_EFFECT, Effect, EffectOnProxy
+from meshd.control.store.waiting import AppliesTo
+from meshd.errors import ProblemKind
 from meshd.protocol.messages.calls import CallKind
+from meshd.protocol.messages.reports import ReportedProblem, one_line
+from meshd.protocol.snapshot import names
+from meshd.protocol.snapshot.root import ACME_CERTIFICATE
 
 CONNECTION_KINDS: Final = frozenset({"Gateway", "ListenerSet", "PeerAuthentication", "Secret"})
 """The kinds that decide whether a client can connect."""
@@ -45,52 +52,122 @@ NAMESPACE_KINDS: Final = ("Telemetry", "ProxyConfig", "WasmPlugin")
 """Other kinds that can affect the proxies of their namespace, and in the root namespace all proxies."""
 
 
-def effect_of(document: Document, mesh: Mesh | None) -> EffectOnProxy:
-    """Tell which calls of a proxy a resource can change. In doubt, these are more."""
-    if mesh is None:
-        return lambda _proxy: EVERY_EFFECT
-    root = mesh.root_namespace
-    if _selects_proxies(document):
-        effect = Effect(inbound=True) if document.kind in INBOUND_KINDS else EVERY_EFFECT
-        is_selected = _selector_of(document, root)
-        return lambda proxy: effect if is_selected(proxy) else NO_EFFECT
-    if document.kind in DATA_KINDS:
-        return _data_effect(document, mesh)
-    if document.kind in (*WORKLOAD_POLICY_KINDS, *NAMESPACE_KINDS):
-        return lambda proxy: EVERY_EFFECT if document.namespace in (proxy.namespace, root) else NO_EFFECT
-    if document.kind == "WorkloadIdentity":
-        return lambda _proxy: NO_EFFECT
-    return _routing_effect(document, root)
+@attrs.frozen
+class MeshEffects:
+    """``ResourceEffects`` for the present mesh."""
+
+    mesh: Callable[[], Mesh | None]
+    documents: Callable[[], Sequence[Document]]
+
+    def applies_to(self, document: Document) -> AppliesTo:
+        mesh = self.mesh()
+        if mesh is None:
+            return lambda _proxy: True
+        root = mesh.root_namespace
+        if _selects_proxies(document):
+            return _selector_of(document, root)
+        if document.kind in DATA_KINDS:
+            return _data_users(document, mesh)
+        if document.kind in (*WORKLOAD_POLICY_KINDS, *NAMESPACE_KINDS):
+            return lambda proxy: document.namespace in (proxy.namespace, root)
+        if document.kind == "WorkloadIdentity":
+            return lambda _proxy: False
+        return _route_users(document)
+
+    def causes_of(self, problem: ReportedProblem, proxy: ProxyAttributes) -> Sequence[str]:
+        mesh, part = self.mesh() or Mesh(), problem.key
+        if problem.kind == ProblemKind.MISSING_KEYS:
+            return self._authentications(part, proxy)
+        kind, _, name = part.rpartition(" ")
+        if kind in ("listener", "filter chain"):
+            servers = [server for server in _servers(mesh, proxy) if name in _part_names(server)]
+            if servers:
+                return _owners(servers)
+        resource = Origins(mesh, self.documents()).of_report(part, proxy)
+        name = resource.rpartition("/")[2]
+        for document in self.documents():
+            if document.name == name and str(document.key) == resource:
+                secret = policy_secret(NamedResource.of(document, document.resource))
+                return (resource, *_secret_resources(secret, document.namespace))
+        return self._possible_causes(proxy, mesh)
+
+    def users_of(self, certificate: str, proxy: ProxyAttributes) -> Sequence[str]:
+        mesh = self.mesh() or Mesh()
+        servers = [server for server in _servers(mesh, proxy) if _serves(server, certificate)]
+        users = _owners(servers) or self._possible_causes(proxy, mesh)
+        return (*_secret_resources(certificate, proxy.namespace), *users)
+
+    def _authentications(self, issuer: str, proxy: ProxyAttributes) -> list[str]:
+        policies = (document for document in self.documents() if document.kind == "RequestAuthentication")
+        return [
+            str(policy.key)
+            for policy in policies
+            if any(one_line(rule.issuer) == issuer for rule in policy.resource.jwtRules)
+            if self.applies_to(policy)(proxy)
+        ]
+
+    def _possible_causes(self, proxy: ProxyAttributes, mesh: Mesh) -> list[str]:
+        """For a part without a known resource. A sidecar's parts for other namespaces have the name of their service."""
+        documents = self.documents()
+        if proxy.kind != GATEWAY:
+            documents = [each for each in documents if each.namespace in (proxy.namespace, mesh.root_namespace)]
+        return [str(document.key) for document in documents if self.applies_to(document)(proxy)]
 
 
-def _data_effect(document: Document, mesh: Mesh) -> EffectOnProxy:
+def _servers(mesh: Mesh, proxy: ProxyAttributes) -> Iterable[GatewayServerOnPort]:
+    return servers_of(mesh.gateways, proxy, targets_of(mesh, proxy)) if proxy.kind == GATEWAY else ()
+
+
+def _part_names(server: GatewayServerOnPort) -> set[str]:
+    """The names of a server's filter chain and listener."""
+    return {server.table, *(names.listener(bind, server.port) for bind in (server.server.bind, server.address[0]))}
+
+
+def _serves(server: GatewayServerOnPort, certificate: str) -> bool:
+    tls = server.server.tls
+    if certificate.startswith(ACME_CERTIFICATE):
+        return certificate.removeprefix(ACME_CERTIFICATE) in server.server_names
+    return tls is not None and certificate in certificate_names(tls)
+
+
+def _owners(servers: Iterable[GatewayServerOnPort]) -> list[str]:
+    """The written resources of some servers. Those of an Ingress or of the Gateway API have a generated Gateway."""
+    owners: list[str] = []
+    for server in servers:
+        owners += [owner for owner, _ in server.gateway.http_origins] or [str(server.gateway)]
+    return list(dict.fromkeys(owners))
+
+
+def _secret_resources(name: str, namespace: str) -> tuple[str, ...]:
+    """The Secret for the name of a secret in a snapshot, if it has one."""
+    key = split_secret_name(name, namespace)
+    return () if key is None else (f"Secret {'/'.join(key)}",)
+
+
+def _data_users(document: Document, mesh: Mesh) -> AppliesTo:
     """A gateway can use the Secrets and ConfigMaps of any namespace, and a caller the CA certificates of any service."""
     key = document.namespace, document.name
     granted = {namespace for namespace, name in mesh.gateway_secrets if split_secret_name(name, namespace) == key}
     namespaces = {document.namespace, *granted}
-    is_for_all = document.namespace == mesh.root_namespace
-    names = {*document.resource.data, *getattr(document.resource, "stringData", ())}
-    elsewhere = NO_EFFECT if names.isdisjoint(("ca.crt", "cacert")) else Effect(hosts=("*",))
-    return lambda proxy: (
-        EVERY_EFFECT if is_for_all or proxy.kind == GATEWAY or proxy.namespace in namespaces else elsewhere
-    )
+    keys = {*document.resource.data, *getattr(document.resource, "stringData", ())}
+    is_for_all = document.namespace == mesh.root_namespace or not keys.isdisjoint(("ca.crt", "cacert"))
+    return lambda proxy: is_for_all or proxy.kind == GATEWAY or proxy.namespace in namespaces
 
 
-def _routing_effect(document: Document, root_namespace: str) -> EffectOnProxy:
-    hosts = {*_route_hosts(document), *ChangedResources.between((), (document,), root_namespace).hosts}
-    outbound = Effect(hosts=tuple(sorted(hosts)) or ("*",))
-    at_gateway, at_sidecar = (
-        outbound if _is_bound_to(document, gateways=each) else NO_EFFECT for each in (True, False)
-    )
-    # A DestinationRule or a Service can also configure the inbound port of its workloads.
-    has_inbound = document.kind in ("DestinationRule", "Service")
+def _route_users(document: Document) -> AppliesTo:
+    """Any proxy that sees a route or a service may call it."""
+    at_gateways, at_sidecars = (_is_bound_to(document, gateways=each) for each in (True, False))
+    exported = getattr(document.resource, "exportTo", ())
+    # A delegate has effect wherever the VirtualServices that name it do.
+    is_delegate = isinstance(document.resource, VirtualService) and not document.resource.hosts
+    is_public = not exported or "*" in exported or is_delegate
 
-    def effect_on(proxy: ProxyAttributes) -> Effect:
-        if has_inbound and service_host(dict(proxy.labels).get("app", ""), proxy.namespace) in hosts:
-            return attrs.evolve(outbound, inbound=True)
-        return at_gateway if proxy.kind == GATEWAY else at_sidecar
+    def applies_to(proxy: ProxyAttributes) -> bool:
+        if proxy.kind == GATEWAY:
+            return at_gateways
+        return at_sidecars and (is_public or proxy.namespace in (document.namespace, *exported))
 
-    return effect_on
+    return applies_to
 
 
 def _is_bound_to(document: Document, *, gateways: bool) -> bool:
@@ -157,8 +234,8 @@ def _affected_services(graph: CallReports, mesh: Mesh, changed: ChangedResources
 def _graph_names(nodes: Sequence[Node], graph: CallReports, mesh: Mesh, hosts: set[str]) -> set[str]:
     """Return the hosts under which the graph has the calls to workloads. It knows one service for each."""
     workloads = map(workload_of, nodes)
-    names = {graph.nodes.get(each.id, each).service for each in workloads}
-    return {host for host in hosts & names if host in mesh.by_host}
+    services = {graph.nodes.get(each.id, each).service for each in workloads}
+    return {host for host in hosts & services if host in mesh.by_host}
 
 
 def _selected_workloads(

@@ -14,7 +14,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
@@ -246,24 +246,16 @@ def findings_of(rows: Sequence[FindingRow]) -> tuple[Finding, ...]:
     return tuple(map(finding_of, rows))
 
 
-def wait_for_version(control: str, version: str, timeout: float, resources: Collection[str] = ()) -> WaitResponse:
-    """Wait until every proxy runs a version; "" means the current one.
-
-    Returns:
-        The progress, when all proxies run it, when the others cannot run it, or after the timeout. If ``resources``
-        are named, ``missing`` has only the parts about them.
-    """
+def wait_for_version(control: str, request: WaitRequest, timeout: float) -> WaitResponse:
+    """Repeat a request until all proxies run what it names, until the others cannot run it, or until the timeout."""
     deadline = time.monotonic() + timeout  # noqa: TID251 - a one-shot command has no event loop here
     remaining = timeout
     while True:
-        request = WaitRequest(version, min(LONG_POLL_TIMEOUT, math.ceil(remaining)))
+        request = attrs.evolve(request, seconds=min(LONG_POLL_TIMEOUT, math.ceil(remaining)))
         response = send_request(control, WaitResponse, "wait", request)
-        missing = (
-            part for part in response.missing if not resources or any(name in resources for name in part.resources)
-        )
-        response = attrs.evolve(response, missing=tuple(missing))
+        has_failed = response.done and any(part.fails_wait for part in response.rejected)
         remaining = deadline - time.monotonic()  # noqa: TID251
-        if (response.done and not response.missing) or response.is_final or remaining <= 0:
+        if (response.done and not response.missing) or has_failed or response.is_final or remaining <= 0:
             return response
         time.sleep(min(remaining, WAIT_PAUSE))  # noqa: TID251
         remaining = max(0.0, remaining - WAIT_PAUSE)

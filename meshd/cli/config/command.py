@@ -11,6 +11,7 @@ import typer
 
 from meshd.cli.config.output import (
     MAX_LISTED_PROBLEMS,
+    NOT_DONE,
     DryRunOption,
     ForceOption,
     NamespaceOption,
@@ -500,13 +501,31 @@ def wait(
             metavar="[VERSION]", help="The version. `meshd history` shows the versions.", show_default="the current one"
         ),
     ] = "",
+    file: shared.FilesOption = None,
+    namespace: NamespaceOption = "default",
     timeout: TimeoutOption = 60.0,
     control: shared.ControlOrConsoleOption = "",
 ) -> None:
-    """Wait until a version of the configuration, or a later one, is in force at all proxies that it concerns.
+    """Wait until the whole store, or the resources of your files, are in force at all proxies that they concern.
 
-    Exit code 1: it is not in force in time. A proxy rejects it, cannot load what it needs, or still runs without a
-    connection; or the last edit of a file has an error; or a new route is held back. Exit code 4: meshd cannot tell,
-    for example whether a silent proxy still runs. The output has the names and the reasons.
+    With -f, it first waits until the store has the content of the files, as after `kubectl apply` or a Git sync. The
+    problems of other resources are then only warnings.
+
+    Exit code 1: something is not in force in time. It has an error, is held back, or is a protection that does not
+    protect; or a proxy rejects it, or cannot load what it needs. Exit code 4: meshd cannot tell, for example whether a
+    silent proxy still runs. The output has the names and the reasons. Exit code 65: your files have errors.
+
+    Example: meshd wait -f routes.yaml
     """
-    wait_for_proxies(control, version, timeout)
+    from meshd.protocol.messages.operator import WaitRequest
+
+    request = WaitRequest(version)
+    if file:
+        from meshd.cli.files.upload import read_texts
+
+        if version:
+            raise typer.BadParameter("give a version or files, not both", param_hint="--file")
+        request = WaitRequest(texts=read_texts(file), namespace=namespace)
+        if not request.texts:
+            raise StartError(f"there is no resource for meshd in {', '.join(map(str, file))}", exit_code=NOT_DONE)
+    wait_for_proxies(control, request, timeout)

@@ -20,7 +20,7 @@ from meshd.unknown import Unknown, UnknownResult
 
 if TYPE_CHECKING:
     from meshd.config.model.findings import Finding
-    from meshd.protocol.messages.operator import ChangeResponse, ObjectChange, SentText, WaitResponse
+    from meshd.protocol.messages.operator import ChangeResponse, ObjectChange, SentText, WaitRequest, WaitResponse
 
 _VERSION = re.compile(r"\bresourceVersion[\"']?: *[\"']?meshd-")
 NOT_DONE = 1
@@ -78,10 +78,12 @@ def finish_change(response: ChangeResponse, control: str, *, dry_run: bool, wait
         print_message("the change is stored, but a part of it is held back")
         raise typer.Exit(NOT_DONE)
     elif wait:
+        from meshd.protocol.messages.operator import WaitRequest
+
         # Without a confirmation, the response may have the previous version.
-        wait_for_proxies(
-            control, "" if confirmation_warnings(response) else response.version, timeout, response.changes
-        )
+        version = "" if confirmation_warnings(response) else response.version
+        resources = tuple(change.object for change in response.changes)
+        wait_for_proxies(control, WaitRequest(version, resources=resources), timeout)
         check_confirmed(response)
     else:
         check_confirmed(response)
@@ -146,24 +148,26 @@ def send_change(control: str, path: str, request: object) -> ChangeResponse:
         raise
 
 
-def wait_for_proxies(control: str, version: str, timeout: float, changes: Sequence[ObjectChange] = ()) -> None:
-    """Wait until a version, or its ``changes``, are in force. Exit with 1 if they are not, and with 4 if that is unknown."""
+def wait_for_proxies(control: str, request: WaitRequest, timeout: float) -> None:
+    """Wait until the resources of a request are in force. Exit with 1 if they are not, and with 4 if that is unknown."""
     from meshd.cli.clients.changes import after_change
-    from meshd.cli.config.client import wait_for_version
+    from meshd.cli.config.client import RequestRejected, wait_for_version
 
-    consequence = STORED if changes else ""
-    with after_change(bool(changes), consequence, "run `meshd wait` later"):
-        response = wait_for_version(control, version, timeout, {change.object for change in changes})
-    for error in response.errors:
-        print_message(f"warning: this part of the store is not applied: {printable(error)}")
-    for error in response.held:
-        print_message(f"{'warning: ' if changes else ''}{printable(error)}")
-    if response.held and not changes:
-        print_message("a part of the store is held back, so the proxies do not run all of it")
+    is_change = bool(request.resources)
+    consequence = STORED if is_change else ""
+    try:
+        with after_change(is_change, consequence, "run `meshd wait` later"):
+            response = wait_for_version(control, request, timeout)
+    except RequestRejected as error:
+        show_findings(error.findings)
+        raise
+    for problem in response.errors:
+        print_message(f"warning: this part of the store is not applied: {printable(problem)}")
+    has_failed = _show_rejected_parts(response)
+    _check_proxies_current(response, is_file=bool(request.texts))
+    if has_failed:
+        print_message(f"version {response.version} is stored, but a part of it does not run")
         raise typer.Exit(NOT_DONE)
-    _check_proxies_current(response)
-    _check_resources_applied(changes, response)
-    _check_parts_accepted(changes, response)
     if reasons := _unknown_reasons(response):
         raise UnknownResult(reasons, consequence)
     proxies = "the only proxy runs" if response.proxies == 1 else f"all {response.proxies} proxies run"
@@ -171,11 +175,11 @@ def wait_for_proxies(control: str, version: str, timeout: float, changes: Sequen
     print_message(f"{subject} version {response.version}")
 
 
-def _check_proxies_current(response: WaitResponse) -> None:
+def _check_proxies_current(response: WaitResponse, *, is_file: bool) -> None:
     """Exit if the control plane knows that a proxy lacks the version."""
     from meshd.protocol.messages.operator import UNKNOWN_STATE
 
-    if not (response.done or response.waiting):
+    if not (response.done or response.waiting or any(part.is_certain for part in response.missing)):
         print_message("the control plane has not published the latest change yet: run `meshd check` to find the cause")
         raise typer.Exit(NOT_DONE)
     is_behind = any(each.status != UNKNOWN_STATE for each in response.waiting)
@@ -191,6 +195,8 @@ def _check_proxies_current(response: WaitResponse) -> None:
         count = len(response.waiting) + response.more
         total = format_count(max(count, response.proxies), "proxy", "proxies")
         print_message(f"{count} of {total} {'does' if count == 1 else 'do'} not run version {response.version}")
+    elif is_file:
+        print_message("the resources of your files are not in force")
     else:
         print_message(f"version {response.version} is stored, but is not in force everywhere")
     raise typer.Exit(NOT_DONE)
@@ -204,31 +210,19 @@ def _unknown_reasons(response: WaitResponse) -> list[Unknown]:
     return [*waiting, *missing, *more]
 
 
-def _check_resources_applied(changes: Sequence[ObjectChange], response: WaitResponse) -> None:
-    """A filter's previous version may admit the requests that the change is meant to block."""
-    for change in changes:
-        if change.object in response.outdated:
-            print_message(f"{printable(change.object)} is stored, but its previous version still runs")
-            raise typer.Exit(NOT_DONE)
-        if change.object in response.unapplied:
-            print_message(f"{printable(change.object)} is stored, but the control plane does not apply it")
-            raise typer.Exit(NOT_DONE)
+def _show_rejected_parts(response: WaitResponse) -> bool:
+    """Print what does not run in a confirmed version. Return whether a judged resource is among it."""
+    from meshd.protocol.messages.operator import CONTROL_PLANE
 
-
-def _check_parts_accepted(changes: Sequence[ObjectChange], response: WaitResponse) -> None:
-    """A proxy confirms a version without the parts that it rejects. Those of other changes are only warnings."""
-    changed = {change.object for change in changes}
-    has_failed = False
     for part in response.rejected:
-        text = printable(f"{part.proxy} {part.status}: {part.resource}: {part.problem}")
-        if part.fails_wait or part.resource in changed:
-            has_failed = True
+        # A finding of the control plane has the name of its resource.
+        problem = part.problem if part.proxy == CONTROL_PLANE else f"{part.resource}: {part.problem}"
+        text = printable(f"{part.proxy} {part.status}: {problem}")
+        if part.fails_wait:
             print(text, flush=True)
         else:
             print_message(f"warning: {text}")
-    if has_failed:
-        print_message(f"version {response.version} is stored, but a part of it does not run")
-        raise typer.Exit(NOT_DONE)
+    return any(part.fails_wait for part in response.rejected)
 
 
 def show_difference(changes: Sequence[ObjectChange]) -> bool:

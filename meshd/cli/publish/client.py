@@ -45,6 +45,7 @@ from meshd.protocol.messages.operator import (
     ObjectsRequest,
     ObjectsResponse,
     SentText,
+    WaitRequest,
     WaitResponse,
 )
 from meshd.protocol.messages.problems import ApplicationFault
@@ -191,7 +192,7 @@ def report(change: Change, plan: Plan, destination: Destination, version: str, t
             print_message(_no_gateway(change))
         return True
     resources = _awaited_names(plan)
-    progress = wait_for_version(change.control, version, timeout, resources)
+    progress = wait_for_version(change.control, WaitRequest(version, resources=tuple(resources)), timeout)
     problems = list(_gateway_problems(change, plan, progress))
     has_own_port = site.server.port and not site.server.gateway
     if has_own_port and set(problems) - {_no_gateway(change)}:
@@ -279,7 +280,7 @@ def _certificate_problems(control: str, host: str, timeout: float, resources: Co
     # The control plane needs a moment to notice that a gateway has a new host.
     rows = wait_for_orders(fetch, lambda row: row["state"] == WAITING, timeout)
     if any(row["expires"] for row in rows):
-        wait_for_version(control, "", timeout, resources)
+        wait_for_version(control, WaitRequest(resources=tuple(resources)), timeout)
     elif rows and rows[0]["error"]:
         retry = "" if rows[0]["issuer"] == LOCAL_ISSUER else "\n  -> `meshd cert retry` tries again now"
         yield f"there is no certificate for {error_explanation(rows[0])}{retry}"

@@ -228,7 +228,7 @@ def downstream_tls(
     if settings.mode is ServerTLSmode.ISTIO_MUTUAL:
         return _istio_mutual_tls(settings, trust_domains, alpn, defaults)
     verifies = settings.mode in CLIENT_MODES
-    certificate, *others = _certificates(settings)
+    certificate, *others = certificate_names(settings)
     insecure = verifies and bool(settings.insecureSkipVerify)
     # As in Envoy, a restriction by name or hash requires a client certificate.
     restrictions = settings.subjectAltNames or settings.verifyCertificateHash or settings.verifyCertificateSpki
@@ -290,7 +290,7 @@ def with_revocation_lists(
     return attrs.evolve(tls, revocations=tls.validation) if has_lists else tls
 
 
-def _certificates(settings: ServerTLSSettings) -> list[str]:
+def certificate_names(settings: ServerTLSSettings) -> list[str]:
     """The references to the server's certificates; at least one."""
     if settings.credentialName == OWN_CERTIFICATE:
         return [WORKLOAD]

@@ -9,7 +9,6 @@ import attrs
 
 from meshd.config.model.findings import Finding
 from meshd.config.model.proxy import ProxyAttributes
-from meshd.config.yaml.document import Document
 from meshd.control.api.operator.credentials import OperatorAuthenticator
 from meshd.control.api.orders import CertificateOrders
 from meshd.control.api.proxy.handlers import PollLimits, SecretCheck, SecretLookup
@@ -35,8 +34,8 @@ from meshd.control.quotas.counters import SharedQuotas
 from meshd.control.registry.proxies import Nodes
 from meshd.control.sources.sidecars.workloads import Workload
 from meshd.control.sources.tombstone_file import ServiceMemory
-from meshd.control.store.absent import EffectOnProxy
 from meshd.control.store.apply import ConfigurationChanger
+from meshd.control.store.waiting import ResourceEffects
 from meshd.net.abc import Network
 from meshd.net.token_bucket import Rate
 from meshd.protocol.messages.proxy import MAX_MESSAGE_SIZE, NodesResponse
@@ -119,7 +118,9 @@ class ApiContext:
     peers: Peers
     findings: FindingSource
     changer: ConfigurationChanger
-    effect_of: Callable[[Document], EffectOnProxy]
+    effects: ResourceEffects
+    store_problem: Callable[[], str]
+    """Returns why the changes of the store do not arrive; "" if they do."""
     ordered: CertificateOrders
     features: tuple[FeatureParts, ...]
     activity: ServiceActivity

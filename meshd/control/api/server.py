@@ -92,7 +92,7 @@ REGISTRATION_COST = 0.1
 control plane."""
 
 POLL_PATHS = frozenset({"/v1/config", "/v1/node/entries"})
-RESOURCE_PATHS = frozenset({"/v1/apply", "/v1/delete", "/v1/traffic", EXCHANGE_PATH})
+RESOURCE_PATHS = frozenset({"/v1/apply", "/v1/delete", "/v1/wait", "/v1/traffic", EXCHANGE_PATH})
 
 
 def resource_request_limits(limits: ApiLimits) -> ApiLimits:

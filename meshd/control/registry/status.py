@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator
 
 import attrs
 
@@ -29,7 +29,6 @@ from meshd.protocol.messages.reports import (
     Ejections,
     FailedLinks,
     ProblemReport,
-    ReportedProblem,
     one_line,
 )
 from meshd.protocol.snapshot.sizes import REASON, Oversized
@@ -116,12 +115,6 @@ class Node:
     """The ejected endpoints in its last report."""
     problems: ProblemReport = ProblemReport()
     """The resources that it cannot apply completely, from its last report."""
-    rejected_since: Mapping[ReportedProblem, float] = attrs.field(factory=dict, kw_only=True)
-    """trio's clock: when it has first reported each of the parts in ``problems`` that it rejects or cannot load."""
-    unserved_since: Mapping[str, float] = attrs.field(factory=dict, kw_only=True)
-    """The same for the ``certificates`` with a problem, by name."""
-    configured_at: float = attrs.field(default=math.inf, kw_only=True)
-    """trio's clock: when its process has reported the problems of its first configuration."""
     differences: DifferenceReport = attrs.field(default=DifferenceReport(), kw_only=True)
     """The resources that have another effect because it runs Envoy, from its last report."""
     recording_problem: str = attrs.field(default="", kw_only=True)
@@ -188,19 +181,6 @@ class Node:
             matches_workload_name(each, *names, service_account=workload.service_account, by_pod=by_pod)
             for each in {name, dashed}
         ) or bool(workload.registration.ports and container.startswith(f"{dashed}."))
-
-    def record_problems(self, problems: ProblemReport, now: float) -> None:
-        """Take the problems of a report (trio's clock)."""
-        self.problems = problems
-        self.configured_at = min(self.configured_at, now) if self.status and self.status.applied else math.inf
-        rejected = [row for row in problems.rows if row.kind in NOT_IN_FORCE]
-        self.rejected_since = {row: self.rejected_since.get(row, now) for row in rejected}
-
-    def record_certificates(self, certificates: CertificateReport, now: float) -> None:
-        """Take the certificates of a report (trio's clock)."""
-        self.certificates = certificates
-        unserved = (row.name for row in certificates.rows if row.problem)
-        self.unserved_since = {name: self.unserved_since.get(name, now) for name in unserved}
 
     @property
     def local_place(self) -> tuple[str, int] | None:

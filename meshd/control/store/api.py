@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Final
 from urllib.parse import unquote
@@ -13,15 +14,19 @@ import trio
 
 from meshd.config.documents.version import VERSION_LENGTH
 from meshd.config.kinds.aliases import kinds_named
-from meshd.config.model.findings import HELD_BACK, KEPT_WITHOUT_FILE
+from meshd.config.kinds.problems import Level
+from meshd.config.model.findings import HELD_BACK, KEPT_WITHOUT_FILE, Finding
 from meshd.config.model.mesh import Mesh
 from meshd.config.yaml.document import Document, Key
+from meshd.config.yaml.protections import PROTECTION_KINDS
 from meshd.control.api.operator.credentials import check_role
 from meshd.control.api.operator.roles import ANONYMOUS, Operator, Role, RoleGuard
 from meshd.control.api.requests import JSON, NO_STORE, Handler, Refusal, Response, Routes
 from meshd.control.guards.watch import ChangeGuards
+from meshd.control.registry.status import UNFULFILLED
 from meshd.control.store.apply import ChangeOptions, ChangeRefused, ChangeResult, ConfigurationChanger
 from meshd.control.store.changes import ConfigurationHistory, change_of, finding_rows, past_change, resource_rows
+from meshd.control.store.comparison import different_resources
 from meshd.control.store.plan import (
     ChangeNotPossible,
     ConcurrentChange,
@@ -30,9 +35,10 @@ from meshd.control.store.plan import (
     StoreView,
     UncertainWrite,
 )
-from meshd.control.store.waiting import CONTROL_PLANE, RolloutWaiter
+from meshd.control.store.waiting import MAX_LISTED_RESOURCES, MAX_LISTED_WAITING, RolloutWaiter, judged_among
 from meshd.errors import MeshdError
 from meshd.protocol.messages.operator import (
+    CONTROL_PLANE,
     MAX_UPLOAD_SIZE,
     ChangeRequest,
     ChangeResponse,
@@ -41,6 +47,7 @@ from meshd.protocol.messages.operator import (
     HistoryRequest,
     HistoryResponse,
     LostSource,
+    MissingPart,
     ObjectName,
     ObjectsRequest,
     ObjectsResponse,
@@ -50,10 +57,16 @@ from meshd.protocol.messages.operator import (
     WaitResponse,
 )
 from meshd.protocol.messages.proxy import read, write
+from meshd.text import first_names
 from meshd.unknown import UNCERTAIN_CODE
 
 MAX_WAIT: Final = 20
 """The longest wait of one request in seconds."""
+COMPARISON_INTERVAL: Final = 1
+"""The seconds between two reads of a store that lacks the awaited content."""
+ANALYSIS_TIMEOUT: Final = 10
+"""The seconds that one request waits for the analysis. After a longer time, it would get the previous findings."""
+CHECK_HINT: Final = "run `meshd check`"
 MAX_LISTED_ERRORS: Final = 10
 MAX_RESOURCE_TEXTS: Final = 100
 """The number of resources up to which the response to a change contains their texts."""
@@ -260,46 +273,85 @@ class ChangeApi:
         return await self._change_response(await self.changer.rollback(index, options), options)
 
     async def _wait(self, body: bytes, _: Operator) -> object:
-        request = read(WaitRequest, body)
+        request = read(WaitRequest, body, limit=MAX_UPLOAD_SIZE)
         await self.changer.wait_ready()
         started = trio.current_time()
+        wanted = await self.changer.documents_of(request.texts, request.namespace) if request.texts else []
+        if request.texts and not wanted:
+            names = first_names([text.name for text in request.texts])
+            raise ChangeNotPossible("not_found", [f"there is no resource for meshd in {names}"])
         # Another control plane may have written a version that this one has not seen yet.
         if not request.version or self.changer.history.recorded.find(request.version) is None:
             await self.changer.catch_up(MAX_WAIT)
         if request.version and self.changer.history.recorded.find(request.version) is None:
             raise _no_version(f"there is no version {request.version!r:.80}")
+        own = {*request.resources, *(str(document.key) for document in wanted)}
+        if different := self._different_resources(wanted):
+            await trio.sleep(min(max(request.seconds, 0), COMPARISON_INTERVAL))
+            return self._without_content(different)
         seconds = min(request.seconds, MAX_WAIT) - int(trio.current_time() - started)
-        response = await self.rollout.wait(max(seconds, 0))
+        response = await self.rollout.wait(max(seconds, 0), own)
         pending = self.changer.deps.pending()
         if not request.version and pending is not None and trio.current_time() >= started + MAX_WAIT:
             response = attrs.evolve(response, done=False)
-        return await self._with_problems(response, request)
+        return await self._with_problems(response, own, needs_store=not (request.version and own))
 
-    async def _with_problems(self, response: WaitResponse, request: WaitRequest) -> WaitResponse:
+    def _different_resources(self, wanted: Sequence[Document]) -> list[str]:
+        if not wanted:
+            return []
+        deps = self.changer.deps
+        held = {error.resource for error in deps.errors() if error.code == HELD_BACK}
+        stored = [document for document in deps.definitions() if not held or str(document.key) not in held]
+        # A held route has arrived. Its error then fails the wait.
+        stored = list(_with_held(stored, held, deps.content()))
+        return different_resources(wanted, stored, is_cluster=deps.validating is not None)
+
+    def _without_content(self, resources: Sequence[str]) -> WaitResponse:
+        """Other problems do not count yet, because the awaited content may correct them."""
+        problem = f"it does not have {first_names(resources)} as in your files"
+        hint = "check that they were delivered, and their namespace; `meshd diff` shows the differences"
+        missing = MissingPart("the store", tuple(resources[:MAX_LISTED_RESOURCES]), problem, hint, is_certain=True)
+        errors = tuple(map(str, self.changer.deps.errors()[:MAX_LISTED_ERRORS]))
+        return WaitResponse(self.changer.history.version, done=False, errors=errors, missing=(missing,))
+
+    async def _with_problems(self, response: WaitResponse, own: Collection[str], *, needs_store: bool) -> WaitResponse:
         """Add what is not in force, although the proxies may have confirmed the version."""
-        errors = self.changer.deps.errors()
-        # Neither the kept resources nor the errors that keep them may hide the others.
-        causes = [str(error) for error in errors if error.code not in (KEPT_WITHOUT_FILE, HELD_BACK)]
-        held = [str(error) for error in errors if error.code == HELD_BACK]
-        kept = [str(error) for error in errors if error.code == KEPT_WITHOUT_FILE]
-        filters = self.rollout.failed_filters()
-        listed = (*causes[:MAX_LISTED_ERRORS], *kept[:MAX_LISTED_ERRORS], *(failure.text for failure in filters))
-        outdated = tuple(failure.resource for failure in filters if failure.is_outdated)
-        rejected = self.rollout.rejected_parts(request.version)
-        if not request.version:
-            edits = self.changer.invalid_edits(with_last_change=True)[:MAX_LISTED_ERRORS]
-            rejected += tuple(
-                RejectedPart(CONTROL_PLANE, name, "its last edit has an error", fails_wait=True) for name in edits
-            )
+        missing = await self.rollout.missing_parts(own)
+        if needs_store and (problem := self.rollout.facts.store_problem()):
+            missing += (MissingPart(CONTROL_PLANE, (), f"it does not follow its store: {problem}", CHECK_HINT),)
+        protection_errors = await self._protection_errors(own) if response.done else []
+        if protection_errors is None:
+            missing += (MissingPart(CONTROL_PLANE, (), "it has not analyzed the protections yet", CHECK_HINT),)
+        errors = list(dict.fromkeys((*self.changer.deps.errors(), *(protection_errors or ()))))
+        # The kept resources must not hide the errors that keep them.
+        errors.sort(key=lambda error: error.code in (KEPT_WITHOUT_FILE, HELD_BACK))
+        rejected = [
+            RejectedPart(CONTROL_PLANE, error.resource or error.origin.file, str(error), fails_wait=True)
+            for error in errors
+            if not own or error.resource in own
+        ]
+        rejected += (*self.rollout.rejected_parts(own), *response.rejected)
+        rejected.sort(key=lambda part: not part.fails_wait)
+        others = [str(error) for error in errors if own and error.resource not in own]
         return attrs.evolve(
             response,
-            errors=listed,
-            outdated=outdated,
-            rejected=rejected,
-            held=tuple(held[:MAX_LISTED_ERRORS]),
-            unapplied=tuple(sorted({error.resource for error in errors if error.code != KEPT_WITHOUT_FILE} - {""})),
-            missing=await self.rollout.missing_parts(request.version),
+            errors=tuple(others[:MAX_LISTED_ERRORS]),
+            rejected=tuple(rejected[:MAX_LISTED_WAITING]),
+            missing=missing,
         )
+
+    async def _protection_errors(self, own: Collection[str]) -> list[Finding] | None:
+        """Return why valid protections do not protect, such as a bypass; None if the analysis has not finished."""
+        documents = self.changer.deps.documents()
+        protections = judged_among((str(each.key) for each in documents if each.kind in PROTECTION_KINDS), own)
+        if not protections:
+            return []
+        with trio.move_on_after(ANALYSIS_TIMEOUT), suppress(Refusal):
+            errors = (finding for finding in await self.rollout.facts.findings() if finding.level is Level.ERROR)
+            names = set(protections)
+            # ``rejected_parts`` has the reports of proxies.
+            return [error for error in errors if error.resource in names and error.code != UNFULFILLED]
+        return None
 
     async def _change_response(self, done: ChangeResult, options: ChangeOptions) -> ChangeResponse:
         """Return the result of a change.

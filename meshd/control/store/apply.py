@@ -343,6 +343,18 @@ class ConfigurationChanger:
             return ()
         return tuple(each.key for each in (await self.deps.work(partial(self._read, texts, namespace)))[0])
 
+    async def documents_of(self, texts: Sequence[SentText], namespace: str) -> list[Document]:
+        """Return the resources in texts.
+
+        Raises:
+            ChangeRefused: they have errors.
+        """
+        wanted, findings = await self.deps.work(partial(self._read, texts, namespace))
+        findings += tuple(finding for resource in wanted for finding in resource.entry.findings)
+        if _has_errors(findings):
+            raise ChangeRefused("unusable", "the resources have errors", findings)
+        return [resource.entry.document for resource in wanted if resource.entry.document]
+
     def _read(
         self, texts: Sequence[SentText], namespace: str
     ) -> tuple[tuple[WrittenResource, ...], tuple[Finding, ...]]:
@@ -376,11 +388,8 @@ class ConfigurationChanger:
             then = {name: history.digests.get(name, "") for name in edited} | then
         return {name: self._stored_text(name, digest) for name, digest in then.items()}
 
-    def invalid_edits(self, *, with_last_change: bool = False) -> list[str]:
-        """Return the names of the texts that have an error, and were edited after the present version.
-
-        ``with_last_change``: also those that were edited together with the last valid texts.
-        """
+    def invalid_edits(self) -> list[str]:
+        """Return the names of the texts that have an error, and were edited after the present version."""
         if self.deps.writable is None:
             return []
         content, recorded = self.deps.content(), self.history.recorded.digests
@@ -394,10 +403,8 @@ class ConfigurationChanger:
         defined = {(each.key, each.origin.file) for each in self.deps.definitions() if not each.derived}
         invalid.update(file for _, file in defined - valid)
         names = sorted(map(self.deps.name_of, invalid))
-        all_texts = (change.texts for change in self.history.recorded.changes if change.texts)
-        last_edited = next(all_texts, ()) if with_last_change else ()
         stored = (name for name in names if name in content.digests)
-        return [name for name in stored if name in last_edited or content.digests[name] != recorded.get(name)]
+        return [name for name in stored if content.digests[name] != recorded.get(name)]
 
     def steps_of(self, change: Change) -> tuple[Step, ...]:
         """Return the effect of a change in the history on each resource. Slow. Raises as ``texts_after``."""

@@ -25,7 +25,6 @@ import attrs
 import trio
 
 from meshd import __version__
-from meshd.caches import put_newest
 from meshd.config.documents.version import VersionHasher, object_digests, pause_after_move
 from meshd.config.yaml.document import Document
 from meshd.control.sources.sidecars.workloads import ORIGIN
@@ -54,8 +53,6 @@ MAX_HISTORY_SIZE: Final = 64 * MIB
 """The size of texts that only the history needs."""
 MAX_INDEX_SIZE: Final = 256 * MIB
 """A resource needs 100 bytes, a file 150, a change of a thousand files 300 kB."""
-MAX_TIMED_VERSIONS: Final = 100
-"""Operators wait only for recent versions."""
 INDEX, ANNOUNCED, TEXTS = "index.json", "told.json", "texts"
 
 
@@ -255,8 +252,6 @@ class VersionHistory:
     changed: trio.Event = attrs.field(factory=trio.Event, init=False)
     """Set when ``recorded`` has another version, and then replaced."""
     _next: tuple[Sequence[Document], Digests] | None = attrs.field(default=None, init=False)
-    _next_since: float = attrs.field(default=0.0, init=False)
-    _published_at: dict[str, float] = attrs.field(factory=dict, init=False)
     _fresh: trio.Event = attrs.field(factory=trio.Event, init=False)
     _busy: bool = attrs.field(default=False, init=False)
     _documents: Sequence[Document] = attrs.field(default=(), init=False)
@@ -272,10 +267,6 @@ class VersionHistory:
         """Whether the history contains everything that was published."""
         return self._next is None and not self._busy
 
-    def published_at(self, version: str) -> float:
-        """Return when this control plane began to publish a version (trio's clock); infinity for one from before its start."""
-        return self._published_at.get(version, math.inf)
-
     def update(self, documents: Sequence[Document], digests: Digests) -> None:
         """Record that these resources are in force from now on.
 
@@ -283,8 +274,6 @@ class VersionHistory:
             documents: All resources, without those that come from the registrations of proxies.
             digests: The digests of the texts that contain them, by name.
         """
-        if self._next is None:
-            self._next_since = trio.current_time()
         self._next = (documents, digests)
         self._fresh.set()
 
@@ -315,7 +304,6 @@ class VersionHistory:
         if self._next is None:
             return
         (documents, digests), self._next = self._next, None
-        published_at = self._next_since
         before, known = self.storage.recorded, self.version
         self._busy = True
         try:
@@ -324,9 +312,6 @@ class VersionHistory:
             self._busy = False
         is_new = before.changes and before.version != self.version
         self.on_version(self.version, self.recorded.changes[0] if is_new else None)
-        if is_new:
-            self._published_at.pop(self.version, None)
-            put_newest(self._published_at, self.version, published_at, MAX_TIMED_VERSIONS)
         if self.version != known:
             self.changed.set()
             self.changed = trio.Event()

@@ -1,113 +1,133 @@
-"""Finds out whether a version of the configuration is in force: at the proxies, with all that they must load for it."""
+"""Finds out whether resources are in force: at the proxies, with all that they must load for them.
+
+A wait judges some resources, or the whole store if it names none. It uses only what is known. A proxy without a
+connection counts until it returns, is forgotten, or is known to have ended. A problem counts for as long as it lasts.
+"""
 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from functools import cache, partial
-from typing import Any, Final, TypeVar
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
+from functools import partial
+from typing import Any, Final, Protocol
 
 import attrs
 import trio
 
 from meshd.caches import put_newest
 from meshd.certs.spiffe.svid import utc_text
-from meshd.config.kinds.networking.destination_rule import DestinationRule
-from meshd.config.model.hosts import resolve
-from meshd.config.model.proxy import GATEWAY, ProxyAttributes
-from meshd.config.model.secrets import split_secret_name
+from meshd.config.model.findings import Finding
+from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Document
-from meshd.control.graph.builder import MINUTE, SLOT, Account, CallReports, Window, complete_window, report_lateness
 from meshd.control.peers.exchange import GRACE_PERIOD
 from meshd.control.peers.table import LOSS_TIMEOUT
 from meshd.control.publisher import Publisher
-from meshd.control.registry.pods import is_injected
 from meshd.control.registry.proxies import Nodes
-from meshd.control.registry.silent import MAX_SILENT_PROXIES, SilentProxy
-from meshd.control.registry.status import AGENT_TIMEOUT, Node, absence_reason, absent_agents, sync_status, workload_of
+from meshd.control.registry.silent import MAX_SILENT_PROXIES
+from meshd.control.registry.status import AGENT_TIMEOUT, NOT_IN_FORCE, Node, absence_reason, absent_agents, sync_status
 from meshd.control.sources.sidecars.workloads import ORIGIN
-from meshd.control.store.absent import EVERY_EFFECT, AbsentProxy, EffectOnProxy, Life, Situation, Traffic, traffic_of
 from meshd.control.store.apply import ConfigurationChanger
 from meshd.control.store.changes import FIRST_SEEN, Change, ConfigurationHistory
 from meshd.control.store.plan import ChangeNotPossible
 from meshd.errors import ConnectionLost, ConnectionRefused, ProblemKind
-from meshd.grouping import grouped
 from meshd.net.abc import Network
 from meshd.net.address import Address
 from meshd.protocol.messages.operator import (
+    CONTROL_PLANE,
     UNKNOWN_STATE,
-    GraphNode,
     MissingPart,
     RejectedPart,
     WaitingProxy,
     WaitResponse,
 )
-from meshd.protocol.messages.problems import SUBJECTS
 from meshd.protocol.messages.proxy import NodeStatus, PollStatus
-from meshd.protocol.messages.reports import ReportedProblem, one_line
+from meshd.protocol.messages.reports import MAX_PROBLEMS, ReportedProblem
 from meshd.text import first_names
 from meshd.units import SECONDS
 
 CHECK_INTERVAL: Final = 0.1 * SECONDS
 CHECK_PAUSE_FACTOR: Final = 20
 """After a slow check, the next one starts after this multiple of its duration."""
+USUAL_DELAY: Final = 1 * SECONDS
+"""Most changes arrive within this time. Only then is it worth finding out which proxies they concern."""
 MAX_LISTED_WAITING: Final = 50
-MAX_REPEATED_NAMES: Final = 5000
-"""After this number of resource names, a response names each resource only for one proxy."""
+MAX_LISTED_RESOURCES: Final = 100
+"""For one proxy."""
 MAX_CACHED_PROXIES: Final = 2 * MAX_SILENT_PROXIES
-RECENT_PERIOD: Final = 5 * MINUTE
-"""The routes of a host concern an absent sidecar that has called the host within this time."""
 CONNECT_TIMEOUT: Final = 0.2 * SECONDS
-CONTROL_PLANE: Final = "the control plane"
-CERTIFICATE_KINDS: Final = ("Gateway ", "ListenerSet ", "Ingress ")
-"""The beginnings of the names of resources that make a proxy serve a certificate."""
-
+IDENTITY: Final = "WorkloadIdentity "
+CLUSTER_KINDS: Final = ("ConfigMap ", "Ingress ", "Secret ", "Service ")
 UNRECORDED: Final = "resources that the history no longer lists"
 
-Key = TypeVar("Key")
+AppliesTo = Callable[[ProxyAttributes], bool]
+"""Returns whether one resource can change the calls of a proxy."""
+
+
+class ResourceEffects(Protocol):
+    """Connects resources with proxies. Where it cannot tell, it names more."""
+
+    def applies_to(self, document: Document) -> AppliesTo: ...
+
+    def causes_of(self, problem: ReportedProblem, proxy: ProxyAttributes) -> Sequence[str]:
+        """Return the resources that are not in force if a proxy reports this problem."""
+        ...
+
+    def users_of(self, certificate: str, proxy: ProxyAttributes) -> Sequence[str]:
+        """Return the Secret of a served certificate, and the resources that need it."""
+        ...
 
 
 @attrs.define(eq=False)
-class MissedChanges:
-    """The resources that have changed since some time."""
+class ResourceVersions:
+    """Resources by name, each with the proxies to which one of its versions applies."""
 
-    effects: Sequence[tuple[str, EffectOnProxy]]
-    """The names of the resources, with the effects of their old and new versions."""
-    _found: dict[tuple[ProxyAttributes | None, Situation], tuple[str, ...]] = attrs.field(factory=dict, init=False)
+    versions: Sequence[tuple[str, AppliesTo]]
+    _found: dict[ProxyAttributes | None, tuple[str, ...]] = attrs.field(factory=dict, init=False)
 
-    def resources_for(self, scope: ProxyAttributes | None, situation: Situation) -> tuple[str, ...]:
-        """Return those that can change the calls of a proxy. Its replicas and the next request get the stored result."""
-        if (found := self._found.get((scope, situation))) is None:
-            effects = ((name, effect_on(scope) if scope else EVERY_EFFECT) for name, effect_on in self.effects)
-            found = tuple(sorted({name for name, effect in effects if situation.may_carry_calls(effect)}))
-            put_newest(self._found, (scope, situation), found, MAX_CACHED_PROXIES)
+    def resources_for(self, scope: ProxyAttributes | None) -> tuple[str, ...]:
+        """Return those that apply to a proxy; all if its scope is unknown. Its replicas get the stored result."""
+        if (found := self._found.get(scope)) is None:
+            found = tuple(sorted({name for name, applies_to in self.versions if scope is None or applies_to(scope)}))
+            put_newest(self._found, scope, found, MAX_CACHED_PROXIES)
         return found
 
 
 @attrs.frozen
-class FailedFilter:
-    """An Adapter with its problem at one proxy. ``is_outdated``: its previous code still runs there."""
+class AbsentProxy:
+    """A proxy that has not unregistered, and is not connected."""
 
-    resource: str
-    text: str
-    is_outdated: bool
+    name: str
+    scope: ProxyAttributes | None
+    last_seen: float
+    current_until: float
+    """It has all changes before this time. Both times are seconds since the epoch."""
+    local_place: tuple[str, int] | None
+    """Where it accepts calls, if that is on the control plane's machine."""
 
 
 @attrs.frozen
 class WaitFacts:
     """What the control plane knows beside its connected proxies."""
 
-    graph: CallReports
     wall_clock: Callable[[], float]
-    effect_of: Callable[[Document], EffectOnProxy]
+    effects: ResourceEffects
     agents: Callable[[], Sequence[NodeStatus]]
     has_peers: Callable[[], bool]
     network: Network | None
+    store_problem: Callable[[], str]
+    """Returns why the changes of the store do not arrive; "" if they do."""
+    findings: Callable[[], Awaitable[Iterable[Finding]]]
+    """Waits for the analysis of the latest changes. Raises Refusal before the first one."""
+
+
+def judged_among(names: Iterable[str], own: Collection[str]) -> tuple[str, ...]:
+    """Return the resources that a wait for ``own`` judges."""
+    return tuple(name for name in names if not own or name in own)
 
 
 @attrs.define(eq=False)
 class RolloutWaiter:
-    """Finds out whether every proxy runs the present configuration, and which proxies do not."""
+    """Finds out which proxies do not run the resources ``own``. If these are none, it judges the whole store."""
 
     changer: ConfigurationChanger
     nodes: Nodes
@@ -115,50 +135,91 @@ class RolloutWaiter:
     """Returns the version that a proxy should run now, "" if it should keep its present one."""
     publisher: Publisher[Any, ProxyAttributes]
     facts: WaitFacts
-    _changed: dict[tuple[float, int, bool], MissedChanges] = attrs.field(factory=dict, init=False)
+    _changed: dict[tuple[float, int, bool], ResourceVersions] = attrs.field(factory=dict, init=False)
     """By the time of the newest change, the number of changes, and whether the history has all of them."""
 
-    async def wait(self, seconds: float) -> WaitResponse:
-        """Wait until all connected proxies run the present version, or the time is over."""
+    async def wait(self, seconds: float, own: Collection[str]) -> WaitResponse:
+        """Wait until the connected proxies that the resources concern run the present version, or the time is over."""
+        if not own:
+            return await self._wait(seconds, None)
+        deadline = trio.current_time() + seconds
+        response = await self._wait(min(seconds, USUAL_DELAY), None)
+        if response.done:
+            return response
+        versions = await self._versions_of(own)
+        return await self._wait(max(0.0, deadline - trio.current_time()), versions)
+
+    async def _wait(self, seconds: float, own: ResourceVersions | None) -> WaitResponse:
         with trio.move_on_after(seconds):
             while True:
                 await self.publisher.catch_up(node.scope for node in self.nodes)
                 started = trio.current_time()
-                response = self._check()
+                response = self._check(own)
                 if response.done or response.is_final:
                     return response
                 await trio.sleep(max(CHECK_INTERVAL, CHECK_PAUSE_FACTOR * (trio.current_time() - started)))
         # The file must know who is behind before the operator does, because the next step may be a restart.
         self.nodes.find_lagging()
-        return self._check()
+        return self._check(own)
 
-    def _check(self) -> WaitResponse:
+    def _check(self, own: ResourceVersions | None) -> WaitResponse:
         history = self.changer.history
         connected = [node for node in self.nodes.members() if not self._is_absent(node)]
-        waiting = (*self._waiting(connected), *self._waiting_agents(), *self._unknown_proxies())
-        done = not waiting and self.changer.deps.settled() and history.settled
-        more = max(0, len(waiting) - MAX_LISTED_WAITING)
-        agents = tuple(row.name for row in self.facts.agents() if row.status == "SYNCED")
-        listed = waiting[:MAX_LISTED_WAITING]
-        return WaitResponse(history.version, done, len(connected), listed, more, current_agents=agents)
+        waiting: list[WaitingProxy] = []
+        unconcerned: list[RejectedPart] = []
+        for node in connected:
+            if (row := self._waiting_row(node)) is None:
+                continue
+            if own is None or own.resources_for(node.scope):
+                waiting.append(row)
+            else:
+                problem = "this proxy lacks it, but none of your resources applies to it"
+                unconcerned.append(RejectedPart(row.name, f"version {history.version}", problem, status=row.status))
+        if own is None or any(name.startswith(IDENTITY) for name, _ in own.versions):
+            waiting += self._waiting_agents()
+        waiting += self._unknown_proxies()
+        return WaitResponse(
+            history.version,
+            not waiting and self.changer.deps.settled() and history.settled,
+            len(connected) - len(unconcerned),
+            tuple(waiting[:MAX_LISTED_WAITING]),
+            len(waiting[MAX_LISTED_WAITING:]),
+            rejected=tuple(unconcerned[:MAX_LISTED_WAITING]),
+            current_agents=tuple(row.name for row in self.facts.agents() if row.status == "SYNCED"),
+        )
+
+    async def _versions_of(self, own: Collection[str]) -> ResourceVersions:
+        """Return the present versions of resources, and the earlier ones that a connected proxy may still run."""
+        behind = [node for node in self.nodes.members() if not self._is_absent(node) and self._waiting_row(node)]
+        oldest = min(map(self.nodes.current_until, behind), default=math.inf)
+        versions: list[tuple[str, AppliesTo]] = []
+        for changed in await self._possibly_missed(oldest, math.inf):
+            versions += ((name, applies_to) for name, applies_to in changed.versions if name in own)
+        for document in self.changer.deps.documents():
+            if (name := str(document.key)) in own:
+                versions.append((name, self.facts.effects.applies_to(document)))
+        without_content = set(own) - {name for name, _ in versions}
+        return ResourceVersions([*versions, *((name, _applies_to_all) for name in without_content)])
 
     def _is_absent(self, node: Node) -> bool:
         # A proxy that was restored from the file gets time to return.
         return bool(node.last_seen and absence_reason(node, trio.current_time(), self.nodes.limits.ttl))
 
-    def _waiting(self, nodes: Sequence[Node]) -> Iterator[WaitingProxy]:
-        for node in nodes:
-            status_report = node.status or PollStatus()
-            status = sync_status(status_report, self.version_of(node))
-            if reason := absence_reason(node, trio.current_time(), self.nodes.limits.ttl):
-                yield WaitingProxy(node.full_name, UNKNOWN_STATE, reason)
-            elif status != "SYNCED":
-                # The change that is being compiled may be the correction.
-                is_pending = self.publisher.is_pending(node.scope)
-                held_back = "" if is_pending else self.publisher.deviation(node.scope).held_back
-                yield WaitingProxy(
-                    node.full_name, "HELD_BACK" if held_back else status, held_back or status_report.reason
-                )
+    def _connected(self) -> Iterator[Node]:
+        return (node for node in self.nodes if not self._is_absent(node))
+
+    def _waiting_row(self, node: Node) -> WaitingProxy | None:
+        """Return why a proxy does not run the present version; None if it does."""
+        if reason := absence_reason(node, trio.current_time(), self.nodes.limits.ttl):
+            return WaitingProxy(node.full_name, UNKNOWN_STATE, reason)
+        report = node.status or PollStatus()
+        status = sync_status(report, self.version_of(node))
+        if status == "SYNCED":
+            return None
+        # The change that is being compiled may be the correction.
+        is_pending = self.publisher.is_pending(node.scope)
+        held_back = "" if is_pending else self.publisher.deviation(node.scope).held_back
+        return WaitingProxy(node.full_name, "HELD_BACK" if held_back else status, held_back or report.reason)
 
     def _waiting_agents(self) -> Iterator[WaitingProxy]:
         # An agent with a reason is banned or too old, and gets no identities at all.
@@ -176,267 +237,170 @@ class RolloutWaiter:
         if has_run_before:
             yield WaitingProxy(CONTROL_PLANE, UNKNOWN_STATE, "it has just started, and does not know all proxies yet")
 
-    def failed_filters(self) -> list[FailedFilter]:
-        """A proxy confirms a version even if a filter cannot load, and its previous code or settings stay active."""
-        failures: dict[str, FailedFilter] = {}
-        for node in self.nodes:
-            for row in node.problems.rows:
-                if row.kind in SUBJECTS or not row.key.startswith("Adapter "):
-                    continue
-                # `--wait` fails for previous code, so no other problem may hide that.
-                if row.key not in failures or not failures[row.key].is_outdated:
-                    text = f"{row.key} at {node.full_name}: {row.problem}"
-                    failures[row.key] = FailedFilter(row.key, text, row.kind == ProblemKind.PREVIOUS_CODE)
-        return list(failures.values())
-
-    def _change_of(self, version: str) -> tuple[set[str], float]:
-        """Return the resources that a version has changed, and when it was published. "" is the last version."""
-        history = self.changer.history
-        index = history.recorded.find(version or history.recorded.version)
-        if index is None:
-            return set(), math.inf
-        change = history.recorded.changes[index]
-        return {name for _, name in change.objects}, history.published_at(change.version)
-
-    def rejected_parts(self, version: str) -> tuple[RejectedPart, ...]:
-        """Return each resource that is rejected or not loaded, with one of its proxies. ``version``: the change to judge."""
-        changed, published_at = self._change_of(version)
-        first_reports = _earliest(each for node in self.nodes for each in node.rejected_since.items())
-        authentications = cache(self._authentications)
+    def rejected_parts(self, own: Collection[str]) -> list[RejectedPart]:
+        """Return each resource that is rejected or not loaded, with one of its proxies."""
         parts: dict[str, RejectedPart] = {}
-        for node in self.nodes:
-            for row, since in () if self._is_absent(node) else node.rejected_since.items():
-                status = "REFUSED" if row.kind == ProblemKind.NOT_APPLIED else "NOT_LOADED"
-                # A proxy often knows only its listener or cluster, and not the resource that it rejects.
-                is_new = first_reports[row] >= published_at and since > node.configured_at
-                for resource in _resources_of(row, node, authentications):
-                    fails_wait = resource in changed or is_new
-                    if resource not in parts or fails_wait:
-                        parts[resource] = RejectedPart(node.full_name, resource, row.problem, fails_wait, status)
-        return tuple(sorted(parts.values(), key=lambda part: not part.fails_wait)[:MAX_LISTED_WAITING])
+        for node in self._connected():
+            for row in node.problems.rows:
+                if row.kind not in NOT_IN_FORCE:
+                    continue
+                causes = self.facts.effects.causes_of(row, node.scope)
+                fails_wait = not own or bool(judged_among(causes, own))
+                resource = row.key
+                if row.kind == ProblemKind.MISSING_KEYS:
+                    # A proxy knows only the issuer of the keys that it cannot load.
+                    resource = next(iter(judged_among(causes, own) or causes), f"issuer {row.key}")
+                if resource not in parts or fails_wait:
+                    status = "REFUSED" if row.kind == ProblemKind.NOT_APPLIED else "NOT_LOADED"
+                    parts[resource] = RejectedPart(node.full_name, resource, row.problem, fails_wait, status)
+            for oversized in self.publisher.deviation(node.scope).oversized:
+                resource = oversized.resource or oversized.part
+                problem = f"{oversized.part} is too large, and refuses traffic"
+                parts[resource] = RejectedPart(node.full_name, resource, problem, not own or resource in own)
+        return list(parts.values())
 
-    def _authentications(self) -> Mapping[str, Sequence[tuple[str, EffectOnProxy]]]:
-        """Return the RequestAuthentications by issuer."""
-        return grouped(
-            (one_line(rule.issuer), (str(document.key), self.facts.effect_of(document)))
-            for document in self.changer.deps.documents()
-            if document.kind == "RequestAuthentication"
-            for rule in getattr(document.resource, "jwtRules", ())
-        )
-
-    async def missing_parts(self, version: str) -> tuple[MissingPart, ...]:
+    async def missing_parts(self, own: Collection[str]) -> tuple[MissingPart, ...]:
         """Return what is missing although the connected proxies run a version."""
-        parts = [*self._missing_certificates(version), *await self._absent_agents()]
-        connected = self._connected_workloads()
-        absent = tuple(self._absent_proxies(connected))
-        accounts = _by_participant(self.facts.graph.accounts if absent else ())
-        taken = (
-            {node.local_place for node in self.nodes if node.last_seen and not self._is_absent(node)} if absent else ()
-        )
-        lateness = report_lateness(len(self.nodes.local_and_remote), is_relayed=bool(self.nodes.remote))
-        for proxy in absent:
+        parts = [*self._missing_certificates(own), *self._incomplete_reports(own), *await self._absent_agents(own)]
+        taken = {node.local_place for node in self._connected() if node.last_seen} - {None}
+        for proxy in tuple(self._absent_proxies()):
+            if len(parts) >= MAX_LISTED_WAITING:
+                break
             # The port of a sidecar that has ended may now belong to another one.
-            if proxy.local_place is None or proxy.local_place not in taken:
-                parts += await self._missing_at(proxy, accounts, lateness, has_replicas=proxy.workload in connected)
+            if proxy.local_place not in taken:
+                parts += await self._missing_at(proxy, own)
             await trio.lowlevel.checkpoint()
-        return tuple(_shortened(parts))
+        return tuple(parts[:MAX_LISTED_WAITING])
 
-    def _missing_certificates(self, version: str) -> Iterator[MissingPart]:
-        changed, published_at = self._change_of(version)
-        servers = sorted(name for name in changed if name.startswith(CERTIFICATE_KINDS))
-        first_reports = _earliest(
-            ((node.workload.namespace, name), since)
-            for node in self.nodes
-            for name, since in node.unserved_since.items()
-        )
-        for node in self.nodes:
-            for row in () if self._is_absent(node) else node.certificates.rows:
+    def _missing_certificates(self, own: Collection[str]) -> Iterator[MissingPart]:
+        for node in self._connected():
+            for row in node.certificates.rows:
                 if not row.problem:
                     continue
-                secret = split_secret_name(row.name, node.workload.namespace)
-                resources = sorted(changed & {f"Secret {'/'.join(secret or ())}"})
-                if first_reports[node.workload.namespace, row.name] >= published_at:
-                    resources += servers
-                if resources:
+                resources = judged_among(self.facts.effects.users_of(row.name, node.scope), own)
+                if resources or not own:
                     problem = f"it cannot serve the certificate {row.name}: {row.problem}"
-                    yield MissingPart(node.full_name, tuple(resources), problem, "run `meshd check`", is_certain=True)
+                    listed = resources[:MAX_LISTED_RESOURCES]
+                    yield MissingPart(node.full_name, listed, problem, "run `meshd check`", is_certain=True)
 
-    async def _absent_agents(self) -> list[MissingPart]:
+    def _incomplete_reports(self, own: Collection[str]) -> Iterator[MissingPart]:
+        """The problems of other resources may have left no room in a report for those of the judged ones."""
+        full = [node for node in self._connected() if _is_report_full(node)]
+        if not own or not full:
+            return
+        documents = [document for document in self.changer.deps.documents() if str(document.key) in own]
+        present = ResourceVersions([(str(each.key), self.facts.effects.applies_to(each)) for each in documents])
+        for node in full:
+            if resources := present.resources_for(node.scope):
+                problem = "it has more problems than it can report"
+                hint = "correct those that `meshd check` shows"
+                yield MissingPart(node.full_name, resources[:MAX_LISTED_RESOURCES], problem, hint)
+
+    async def _absent_agents(self, own: Collection[str]) -> list[MissingPart]:
         behind = [row for row in self.facts.agents() if row.status != "SYNCED"]
         last_seen = {row.name: row.last_seen for row in behind}
         parts = []
         for agent in absent_agents(behind, self.facts.wall_clock()):
             # Its last contact may be the response with the change, which it has not confirmed.
             changed = await self._changed_since(last_seen[agent.name] - AGENT_TIMEOUT)
-            if resources := sorted(
-                {name for name, _ in changed.effects if name.startswith(("WorkloadIdentity ", UNRECORDED))}
-            ):
+            identities = (name for name in changed.resources_for(None) if name.startswith((IDENTITY, UNRECORDED)))
+            if resources := judged_among(identities, own):
                 problem = f"this node agent may still issue the earlier identities: {agent.reason}"
-                parts.append(MissingPart(agent.name, tuple(resources), problem, _forget_hint(agent.name)))
+                listed = resources[:MAX_LISTED_RESOURCES]
+                parts.append(MissingPart(agent.name, listed, problem, _forget_hint(agent.name)))
         return parts
 
-    def _connected_workloads(self) -> Collection[GraphNode]:
-        if not (self.nodes.remote or self.nodes.silent.rows or any(map(self._is_absent, self.nodes))):
-            return ()
-        local = (node for node in self.nodes if node.last_seen and not self._is_absent(node))
-        remote = (self.nodes.remote[key] for key in self.nodes.remote_connected)
-        return {workload_of(node) for node in (*local, *remote) if node.workload.registration.healthy}
-
-    def _absent_proxies(self, connected: Collection[GraphNode]) -> Iterator[AbsentProxy]:
+    def _absent_proxies(self) -> Iterator[AbsentProxy]:
         for node in self.nodes:
             if not self._is_absent(node) or node.key in self.nodes.remote_connected:
                 continue
             if sync_status(node.status or PollStatus(), self.version_of(node)) != "SYNCED":
-                yield _absent_node(node, node.last_seen, self.nodes.current_until(node))
+                current_until = self.nodes.current_until(node)
+                yield AbsentProxy(node.full_name, node.scope, node.last_seen, current_until, node.local_place)
         for node in self.nodes.stranded():
             last_seen = self.facts.wall_clock() - LOSS_TIMEOUT - GRACE_PERIOD
-            yield _absent_node(node, last_seen, last_seen)
-        services = {each.service for each in connected} - self._hosts_with_subsets() - {""} if connected else set()
+            yield AbsentProxy(node.full_name, node.scope, last_seen, last_seen, node.local_place)
         for silent in self.nodes.silent:
-            yield _absent_silent(
-                silent, has_replicas=silent.workload in connected or silent.workload.service in services
-            )
+            name, place = f"{silent.node.name}.{silent.node.namespace}", next(iter(silent.local_place), None)
+            yield AbsentProxy(name, silent.scope, silent.since, silent.current_until or silent.since, place)
 
-    def _hosts_with_subsets(self) -> set[str]:
-        """A silent sidecar may be the only one in its subset, although its service has others."""
-        rules = (each for each in self.changer.deps.documents() if isinstance(each.resource, DestinationRule))
-        return {resolve(each.resource.host, each.namespace) for each in rules if each.resource.subsets}
-
-    async def _missing_at(
-        self, proxy: AbsentProxy, accounts: Mapping[str, Sequence[Account]], lateness: float, *, has_replicas: bool
-    ) -> list[MissingPart]:
-        changed = await self._changed_since(proxy.current_until)
-        if not changed.effects:
+    async def _missing_at(self, proxy: AbsentProxy, own: Collection[str]) -> list[MissingPart]:
+        missed = await self._possibly_missed(proxy.current_until, proxy.last_seen)
+        resources = judged_among(sorted({name for each in missed for name in each.resources_for(proxy.scope)}), own)
+        if not resources or await self._has_ended(proxy):
             return []
-        traffic = self._traffic_of(proxy, accounts, lateness, has_replicas=has_replicas)
-        situation = Situation(proxy.workload.kind == GATEWAY, proxy.is_endpoint, has_replicas, traffic, Life.UNCERTAIN)
-        # Its port is tried only if the result can matter.
-        if proxy.local_place and changed.resources_for(proxy.scope, attrs.evolve(situation, life=Life.RUNS)):
-            situation = attrs.evolve(situation, life=await self._life_at(proxy.local_place))
-        resources = changed.resources_for(proxy.scope, situation)
-        if not resources:
-            return []
-        is_certain = traffic.has_unreported_calls or situation.life is Life.RUNS
         problem = (
-            f"it {'still runs' if is_certain else 'may still run'} without the change of {first_names(resources)},"
+            f"it may still run without the change of {first_names(resources)},"
             f" because it has not contacted the control plane since {utc_text(proxy.last_seen)}"
         )
-        hint = "restore its connection, or stop it" if is_certain else _forget_hint(proxy.name)
-        return [MissingPart(proxy.name, resources, problem, hint, is_certain)]
+        return [MissingPart(proxy.name, resources[:MAX_LISTED_RESOURCES], problem, _forget_hint(proxy.name))]
 
-    def _traffic_of(
-        self, proxy: AbsentProxy, accounts: Mapping[str, Sequence[Account]], lateness: float, *, has_replicas: bool
-    ) -> Traffic:
-        now, graph, workload = self.facts.wall_clock(), self.facts.graph, proxy.workload
-        own = {*accounts.get(workload.id, ()), *accounts.get(workload.service, ())}
-        # The calls around its last contact may be in reports that are no longer sent.
-        first_slot = math.ceil((proxy.last_seen + lateness) / SLOT)
-        since_contact = complete_window(now, MINUTE, lateness if has_replicas else 0.0, first_slot * SLOT)
-        traffic = traffic_of(workload, own, since_contact, _recent_window(now))
-        services = {graph.nodes[name].service for name in traffic.called_hosts if name in graph.nodes}
-        return attrs.evolve(traffic, called_hosts=traffic.called_hosts | services)
-
-    async def _life_at(self, place: tuple[str, int]) -> Life:
+    async def _has_ended(self, proxy: AbsentProxy) -> bool:
         """Only on this machine does a refused connection prove that a sidecar has ended. Elsewhere it may be a firewall."""
-        if self.facts.network is None:
-            return Life.UNCERTAIN
+        if self.facts.network is None or proxy.local_place is None:
+            return False
         with trio.move_on_after(CONNECT_TIMEOUT):
             try:
-                (await self.facts.network.connect(Address(*place))).close()
+                (await self.facts.network.connect(Address(*proxy.local_place))).close()
             except ConnectionLost as error:
-                return Life.ENDED if isinstance(error, ConnectionRefused) else Life.UNCERTAIN
-            return Life.RUNS
-        return Life.UNCERTAIN
+                return isinstance(error, ConnectionRefused)
+        return False
 
-    async def _changed_since(self, moment: float) -> MissedChanges:
+    async def _possibly_missed(self, current_until: float, last_contact: float) -> list[ResourceVersions]:
+        """A proxy may have got any of the changes between two times. Return what it lacks in each of these cases."""
+        changes = self.changer.history.recorded.changes
+        times = [current_until, *(change.time for change in changes if current_until < change.time <= last_contact)]
+        return [await self._changed_since(time) for time in times]
+
+    async def _changed_since(self, moment: float) -> ResourceVersions:
         """Return the resources that are different from those at a time; all, if the history does not reach back to it."""
         history = self.changer.history.recorded
         count = sum(change.time > moment for change in history.changes)
         if not count:
-            return MissedChanges(())
+            return ResourceVersions(())
         is_complete = count < len(history.changes) or history.changes[-1].how == FIRST_SEEN
         key = history.changes[0].time, count, is_complete
         if (changed := self._changed.get(key)) is None:
-            present = None if is_complete else self.changer.deps.documents()
-            changed = await self.changer.deps.work(partial(self._read_changes, history, count, present))
+            read = partial(self._read_changes, history, count, self.changer.deps.documents(), is_complete=is_complete)
+            changed = await self.changer.deps.work(read)
             self._changed = {each: known for each, known in self._changed.items() if each[0] == key[0]} | {key: changed}
         return changed
 
     def _read_changes(
-        self, history: ConfigurationHistory, count: int, present: Iterable[Document] | None
-    ) -> MissedChanges:
-        """Read the newest changes. ``present``: all resources, if earlier changes were missed too."""
-        documents = [each for each in present or () if each.origin != ORIGIN]
-        without_content = [] if present is None else [UNRECORDED]
+        self, history: ConfigurationHistory, count: int, present: Sequence[Document], *, is_complete: bool
+    ) -> ResourceVersions:
+        """Read the newest changes. ``is_complete``: no earlier ones were missed."""
+        listed = {name for change in history.changes[:count] for _, name in change.objects}
         texts = {name: (then, history.digests.get(name, "")) for name, then in history.texts_after(count).items()}
         try:
             steps = self.changer.steps_of(Change("", 0.0, texts=texts))
         except ChangeNotPossible:
-            without_content += (name for change in history.changes[:count] for _, name in change.objects)
+            steps, without_content = (), listed
         else:
-            versions = (each for step in steps for each in (step.before, step.after))
-            documents += (each.entry.document for each in versions if each and each.entry.document)
-        effects = [(str(each.key), self.facts.effect_of(each)) for each in documents]
-        return MissedChanges([*effects, *((name, lambda _proxy: EVERY_EFFECT) for name in without_content)])
+            without_content = set()
+        written = (each for step in steps for each in (step.before, step.after))
+        documents = [each.entry.document for each in written if each and each.entry.document]
+        if self.changer.deps.validating is not None:
+            # The history has no texts of a cluster's own objects, such as Secrets.
+            without_text = {name for name in listed if name.startswith(CLUSTER_KINDS)}
+            documents += (document for document in present if str(document.key) in without_text)
+            without_content |= without_text - {str(document.key) for document in documents}
+        if not is_complete:
+            documents += (document for document in present if document.origin != ORIGIN)
+            without_content.add(UNRECORDED)
+        versions = [(str(document.key), self.facts.effects.applies_to(document)) for document in documents]
+        return ResourceVersions([*versions, *((name, _applies_to_all) for name in without_content)])
 
 
-def _earliest(times: Iterable[tuple[Key, float]]) -> Mapping[Key, float]:
-    return {key: min(each) for key, each in grouped(times).items()}
+def _applies_to_all(_proxy: ProxyAttributes) -> bool:
+    return True
 
 
-def _resources_of(
-    row: ReportedProblem, node: Node, authentications: Callable[[], Mapping[str, Sequence[tuple[str, EffectOnProxy]]]]
-) -> Sequence[str]:
-    """A proxy knows only the issuer of the keys that it cannot load."""
-    if row.kind != ProblemKind.MISSING_KEYS:
-        return (row.key,)
-    resources = [name for name, effect_on in authentications().get(row.key, ()) if effect_on(node.scope).inbound]
-    return resources or (f"issuer {row.key}",)
-
-
-def _shortened(parts: Iterable[MissingPart]) -> Iterator[MissingPart]:
-    """Limit a response. A command looks only at its own resources, so each resource keeps its most certain part."""
-    listed: set[str] = set()
-    name_count = 0
-    for index, part in enumerate(sorted(parts, key=lambda part: not part.is_certain)):
-        if index < MAX_LISTED_WAITING and name_count < MAX_REPEATED_NAMES:
-            yield part
-        elif not listed.issuperset(part.resources):
-            yield attrs.evolve(part, resources=tuple(name for name in part.resources if name not in listed))
-        listed.update(part.resources)
-        name_count += len(part.resources)
-
-
-def _by_participant(accounts: Iterable[Account]) -> Mapping[str, Sequence[Account]]:
-    """Return the accounts of each workload and of each service."""
-    return grouped(
-        (name, each) for each in accounts for name in (each.key.source, each.key.target, each.key.service) if name
-    )
-
-
-def _recent_window(now: float) -> Window:
-    return Window(range(int((now - RECENT_PERIOD) // MINUTE), int(now // MINUTE) + 1), range(0), RECENT_PERIOD)
-
-
-def _absent_node(node: Node, last_seen: float, current_until: float) -> AbsentProxy:
-    is_endpoint = node.workload.affects_endpoints or is_injected(node.workload)
-    return AbsentProxy(
-        node.full_name, workload_of(node), node.scope, last_seen, current_until, is_endpoint, node.local_place
-    )
-
-
-def _absent_silent(silent: SilentProxy, *, has_replicas: bool) -> AbsentProxy:
-    # The cluster decides whether a pod is an endpoint.
-    is_endpoint = bool(silent.injected) or (bool(silent.endpoint) and not has_replicas)
-    return AbsentProxy(
-        f"{silent.node.name}.{silent.node.namespace}",
-        silent.workload,
-        silent.scope,
-        silent.since,
-        silent.current_until or silent.since,
-        is_endpoint,
-        next(iter(silent.local_place), None),
-    )
+def _is_report_full(node: Node) -> bool:
+    """A report has a row for each resource before any has a second one, and begins with the worst certificates."""
+    certificates = node.certificates
+    lacks_certificates = certificates.more > 0 and all(row.problem for row in certificates.rows)
+    return lacks_certificates or len({row.resource for row in node.problems.rows}) >= MAX_PROBLEMS
 
 
 def _forget_hint(name: str) -> str:

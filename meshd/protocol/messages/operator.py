@@ -352,8 +352,17 @@ class WaitRequest:
 
     version: str = ""
     seconds: int = 0
+    # With the question mark, a release that does not know the field judges the whole store.
+    resources: tuple[str, ...] = attrs.field(default=(), metadata={"key": "resources?"})
+    """Judge only these resources, such as ``VirtualService default/reviews``."""
+    texts: tuple[SentText, ...] = ()
+    """Judge only the resources of these texts, which the store must have."""
+    namespace: str = "default"
+    """For the resources in ``texts`` that have none."""
 
 
+CONTROL_PLANE: Final = "the control plane"
+"""It takes the place of a proxy's name for its own problems."""
 UNKNOWN_STATE: Final = "UNKNOWN"
 """The state of a proxy, or of another control plane, that has not said which version it runs."""
 FINAL_STATES: Final = frozenset({"REFUSED", "HELD_BACK"})
@@ -371,27 +380,27 @@ class WaitingProxy:
 
 @attrs.frozen
 class RejectedPart:
-    """A part of the configuration that a proxy does not run, although it runs the rest of the version."""
+    """A part of the configuration that a proxy or the control plane does not run, although it runs the rest."""
 
     proxy: str
     resource: str
     problem: str
     fails_wait: bool = False
-    """Whether the version has changed the resource, or the proxy has rejected the part only since that version."""
+    """Whether it belongs to the resources that the request judges."""
     status: str = "REFUSED"
     """``NOT_LOADED`` if the proxy lacks something that the resource needs, such as a list or keys."""
 
 
 @attrs.frozen
 class MissingPart:
-    """Changed resources that are not in force at a proxy that is not connected, or that lacks a certificate."""
+    """Resources that the store lacks, or a proxy that is not connected, or that lack a certificate at a proxy."""
 
     proxy: str
     resources: tuple[str, ...]
     problem: str
     hint: str
     is_certain: bool = False
-    """False: the control plane cannot tell whether the proxy still runs."""
+    """False: the control plane cannot tell, for example whether the proxy still runs."""
 
 
 @attrs.frozen
@@ -404,14 +413,8 @@ class WaitResponse:
     waiting: tuple[WaitingProxy, ...] = ()
     more: int = 0
     errors: tuple[str, ...] = ()
-    """The first errors for which a part of the store is not in this version."""
-    outdated: tuple[str, ...] = ()
-    """The Adapters whose previous code still runs at a proxy."""
+    """The first errors for which a part of the store is not in this version, and which the request does not judge."""
     rejected: tuple[RejectedPart, ...] = ()
-    held: tuple[str, ...] = ()
-    """The first errors about routes that are held back, because a protection is unreadable."""
-    unapplied: tuple[str, ...] = ()
-    """The stored resources that the control plane does not apply."""
     missing: tuple[MissingPart, ...] = ()
     """``done`` is only about the connected proxies. These parts may still arrive."""
     current_agents: tuple[str, ...] = ()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
@@ -12,7 +13,14 @@ import yaml
 from meshd.cli.config.output import finish_change, parse_selection, show_difference, wait_for_proxies
 from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import HELD_BACK, Finding
-from meshd.protocol.messages.operator import ChangeResponse, FindingRow, ObjectChange, WaitResponse
+from meshd.protocol.messages.operator import (
+    ChangeResponse,
+    FindingRow,
+    ObjectChange,
+    RejectedPart,
+    WaitRequest,
+    WaitResponse,
+)
 from tests.support.system.commands import invoke
 from tests.support.system.programs import finished, running_control
 
@@ -121,34 +129,28 @@ def test_a_comparison_checks_as_apply_does_and_output_can_be_applied(tmp_path: P
 def test_a_change_that_waits_is_not_blamed_on_the_version_in_force(monkeypatch, capsys):
     monkeypatch.setattr("meshd.cli.config.client.wait_for_version", lambda *_: WaitResponse("868d99620d59", done=False))
     with pytest.raises(typer.Exit):
-        wait_for_proxies("", "", 1)
+        wait_for_proxies("", WaitRequest(), 1)
     message = capsys.readouterr().err
     assert "meshd check" in message
     assert "868d99620d59" not in message
 
 
-def test_a_change_fails_while_its_own_filter_keeps_the_previous_version(monkeypatch, capsys):
-    def apply(resource):
-        response = ChangeResponse("868d99620d59", (ObjectChange("configured", resource),))
+@pytest.mark.parametrize("is_own", [True, False])
+def test_a_change_fails_only_for_the_problems_of_its_resources(monkeypatch, capsys, is_own):
+    def wait_for_version(_control, request, _timeout):
+        assert request == WaitRequest("1", resources=("Adapter shop/keys",))
+        return WaitResponse("1", done=True, rejected=(RejectedPart("web", "Adapter a/b", "old code", is_own),))
+
+    monkeypatch.setattr("meshd.cli.config.client.wait_for_version", wait_for_version)
+    response = ChangeResponse("1", (ObjectChange("configured", "Adapter shop/keys"),))
+    with pytest.raises(typer.Exit) if is_own else nullcontext():
         finish_change(response, "", dry_run=False, wait=True, timeout=1)
-
-    progress = WaitResponse("868d99620d59", done=True, errors=("other words",), outdated=("Adapter shop/keys",))
-    monkeypatch.setattr("meshd.cli.config.client.wait_for_version", lambda *_: progress)
-    apply("Adapter shop/key")
-    with pytest.raises(typer.Exit):
-        apply("Adapter shop/keys")
-    assert "its previous version still runs" in capsys.readouterr().err
+    output = capsys.readouterr()
+    assert "web REFUSED: Adapter a/b: old code" in (output.out if is_own else output.err)
 
 
-def test_a_held_route_fails_its_change_and_a_wait_for_the_store(monkeypatch, capsys) -> None:
-    response = WaitResponse("1", done=True, held=("VirtualService default/a is held back",))
-    monkeypatch.setattr("meshd.cli.config.client.wait_for_version", lambda *_: response)
-    with pytest.raises(typer.Exit):
-        wait_for_proxies("", "", 1)
-    assert "default/a is held back" in capsys.readouterr().err
-
+def test_a_held_route_fails_its_change() -> None:
     changes = (ObjectChange("created", "VirtualService default/b"),)
-    wait_for_proxies("", "1", 1, changes)
     finding = FindingRow(**Finding(HELD_BACK, Level.ERROR, "held", "VirtualService default/b").to_json())
     with pytest.raises(typer.Exit):
         finish_change(ChangeResponse("1", changes, (finding,)), "", dry_run=False, wait=False, timeout=1)

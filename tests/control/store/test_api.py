@@ -26,6 +26,7 @@ from meshd.protocol.messages.operator import (
     ObjectName,
     ObjectsRequest,
     RollbackRequest,
+    SentText,
     WaitRequest,
 )
 from meshd.protocol.messages.proxy import read
@@ -206,11 +207,10 @@ async def test_wait_reads_a_change_that_no_notification_has_reported(mesh: Mesh,
 async def test_wait_names_an_edit_that_is_not_in_force(mesh: Mesh, open_shop: Open) -> None:
     shop = await open_shop(mesh)
     (shop.store / "route.yaml").write_text(ROUTE)
-    assert not (await shop.ask("wait", WaitRequest("", 10))).get("errors")
+    assert not (await shop.ask("wait", WaitRequest("", 10))).get("rejected")
     (shop.store / "route.yaml").write_text(OTHER + "    timeout: soon\n")
     response = await shop.ask("wait", WaitRequest("", 10))
-    assert ["route.yaml" in error for error in response["errors"]] == [True]
-    assert [(each["resource"], each["fails_wait"]) for each in response["rejected"]] == [("route.yaml", True)]
+    assert [("route.yaml" in each["problem"], each["fails_wait"]) for each in response["rejected"]] == [(True, True)]
     assert await shop.said() == "hello"
 
 
@@ -332,14 +332,15 @@ async def test_commands_learn_that_a_route_is_held_back(mesh: Mesh, open_shop: O
     for _ in range(2):
         (finding,) = (await shop.apply(ROUTE))["findings"]
         assert (finding["code"], finding["origin"]) == ("MD0320", "VirtualService default/reviews")
-    (held,) = (await shop.ask("wait", WaitRequest("", 10)))["held"]
-    assert "login.yaml:4 is unreadable" in held
+    for request in (WaitRequest("", 10), WaitRequest("", 10, texts=(SentText("route.yaml", ROUTE),))):
+        held = (await shop.ask("wait", request))["rejected"][-1]
+        assert ("login.yaml:4 is unreadable" in held["problem"], held["fails_wait"]) == (True, True)
     (row,) = (await shop.ask("objects", ObjectsRequest("vs")))["objects"]
     assert row["is_held"]
     assert await shop.said() == ""
     assert mesh.control.components.nodes.sites.hold is not None
 
     (shop.store / "login.yaml").unlink()
-    assert not (await shop.ask("wait", WaitRequest("", 10))).get("held")
+    assert not (await shop.ask("wait", WaitRequest("", 10))).get("rejected")
     assert await shop.said() == "hello"
     assert mesh.control.components.nodes.sites.hold is None

@@ -114,8 +114,7 @@ async def test_a_policy_that_causes_a_bug_fails_closed(tmp_path, autojump_clock,
             assert await statuses(edge, "/", "/a", "/closed") == [200, 403, 403]
             assert f"/a: {BUG} (ZeroDivisionError)" in await errors(control)
             waited = await control.components.api.operator_handlers.changes._wait(b"{}", None)
-            assert [BUG in each for each in waited.errors] == [True], "`apply --wait` names it"
-            assert [each.endswith("/a") for each in waited.unapplied] == [True]
+            assert [(part.resource[-2:], BUG in part.problem) for part in waited.rejected] == [("/a", True)]
         assert "/a): Traceback" in expected_bugs()
         control.put(team_b + allowing)
         await trio.sleep(10)
@@ -146,12 +145,12 @@ async def test_a_rollout_waits_for_the_compilation_of_a_correction(
             inject(patch, snapshot, "_compile_sidecar", lambda *_: True)
             control.put(TEAM_B + DENY)
             await trio.sleep(2)
-            assert (await rollout.wait(1)).is_final
+            assert (await rollout.wait(1, ())).is_final
         seconds = 5
         control.put(TEAM_B)
         await trio.sleep(2)
-        assert [each.status for each in (await rollout.wait(1)).waiting] == ["STALE"]
-        assert (await rollout.wait(20)).done
+        assert [each.status for each in (await rollout.wait(1, ())).waiting] == ["STALE"]
+        assert (await rollout.wait(20, ())).done
         assert "compilation for a proxy" in expected_bugs()
 
 
@@ -161,7 +160,7 @@ async def test_operators_leave_the_compilation_to_its_task(tmp_path, autojump_cl
         control, _ = await mesh.control("a"), await mesh.sidecar("web")
         api, publisher, tasks = control.components.api, control.components.publisher, []
         inject(monkeypatch, Publisher, "_compile_scope", lambda *_: tasks.append(trio.lowlevel.current_task()))
-        for ask in (api.list_nodes, lambda: api.operator_handlers.changes.rollout.wait(5)):
+        for ask in (api.list_nodes, lambda: api.operator_handlers.changes.rollout.wait(5, ())):
             publisher.publish(publisher.mesh)
             await ask()
         assert tasks

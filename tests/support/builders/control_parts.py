@@ -95,7 +95,7 @@ def make_api_context(state, wall_clock, *, containers=None, **given) -> ApiConte
     """The context of a control plane without a store. The caller gives the CA, the publisher and the registry."""
     defaults = {
         **{name: Unused() for name in ("changer", "guards", "health", "explainer", "rotation")},
-        **dict.fromkeys(("network", "review", "check_secrets", "notifier", "effect_of")),
+        **dict.fromkeys(("network", "review", "check_secrets", "notifier", "effects", "store_problem")),
         "limits": ApiLimits(),
         "store": "",
         "refusal": lambda _workload: "",

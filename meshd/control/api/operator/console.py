@@ -238,7 +238,8 @@ class OperatorApi:
         """Respond to ``/debug/NAME`` with a handler, and add what other control planes answer at ``/v1/NAME``."""
         head, caller = stream.request, Caller(stream.connection.peer, bearer=bearer_credential(stream.request.headers))
         method, path = b"GET" if head.method == b"HEAD" else head.method, path_of(stream).removeprefix("/debug/")
-        body, query = await read_body(stream, self._context.limits), head.query.decode("ascii", "replace")
+        limits = resource_request_limits(self._context.limits) if path == "wait" else self._context.limits
+        body, query = await read_body(stream, limits), head.query.decode("ascii", "replace")
         return await self._api.for_mesh(
             Request(method, f"/v1/{path}", head.headers, body, caller, query), local_handler
         )

@@ -360,12 +360,13 @@ class OperatorApiHandlers:
 
 def _change_api(context: ApiContext, version_of: Callable[[Node], str]) -> ChangeApi:
     facts = WaitFacts(
-        context.graph,
         context.wall_clock,
-        context.effect_of,
+        context.effects,
         context.agents.rows,
         has_peers=lambda: bool(context.peers.running),
         network=context.network,
+        store_problem=context.store_problem,
+        findings=context.findings.current_findings,
     )
     waiter = RolloutWaiter(context.changer, context.nodes, version_of, context.publisher, facts)
     return ChangeApi(context.changer, waiter, context.guards)

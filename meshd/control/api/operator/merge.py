@@ -65,7 +65,6 @@ def merge_waits(responses: Sequence[WaitResponse]) -> WaitResponse:
     current_agents = {name for response in responses for name in response.current_agents}
     responses = [_without_agents(each, current_agents) for each in responses]
     waiting = tuple(dict.fromkeys(row for each in responses for row in each.waiting))
-    outdated = {name for response in responses for name in response.outdated}
     return WaitResponse(
         version,
         all(each.done and each.version == version for each in responses),
@@ -73,10 +72,7 @@ def merge_waits(responses: Sequence[WaitResponse]) -> WaitResponse:
         waiting[:MAX_LISTED_WAITING],
         sum(each.more for each in responses) + len(waiting[MAX_LISTED_WAITING:]),
         responses[0].errors,
-        tuple(sorted(outdated)),
         tuple(dict.fromkeys(part for response in responses for part in response.rejected)),
-        responses[0].held,
-        responses[0].unapplied,
         tuple({(part.proxy, part.resources): part for each in responses for part in each.missing}.values()),
     )
 

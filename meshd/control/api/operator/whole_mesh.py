@@ -32,7 +32,14 @@ from meshd.control.store.api import MAX_WAIT
 from meshd.errors import MeshdError
 from meshd.net.clients.service import ServiceError
 from meshd.protocol.messages.health import CACHED_QUERY, HealthResponse
-from meshd.protocol.messages.operator import FindingRow, OrderHosts, WaitingProxy, WaitRequest, WaitResponse
+from meshd.protocol.messages.operator import (
+    MAX_UPLOAD_SIZE,
+    FindingRow,
+    OrderHosts,
+    WaitingProxy,
+    WaitRequest,
+    WaitResponse,
+)
 from meshd.protocol.messages.proxy import (
     AbsentNode,
     ErrorBody,
@@ -240,8 +247,9 @@ class WholeMesh:
         if response.status != 200:
             return response
         local = _parse(WaitResponse, response.body)
-        left = max(0, int(min(read(WaitRequest, request.body).seconds, MAX_WAIT) - (trio.current_time() - started)))
-        rest = WaitRequest(local.version, left if local.done else 0)
+        asked = read(WaitRequest, request.body, limit=MAX_UPLOAD_SIZE)
+        left = max(0, int(min(asked.seconds, MAX_WAIT) - (trio.current_time() - started)))
+        rest = attrs.evolve(asked, version=local.version, seconds=left if local.done else 0)
         others = await self._forward(attrs.evolve(request, body=write(rest)), wait=rest.seconds)
         unknown = tuple(WaitingProxy(link.peer.name, "UNKNOWN", str(error)) for link, error in others.failures.items())
         responses = [local, *others.read(WaitResponse), WaitResponse(local.version, not unknown, waiting=unknown)]

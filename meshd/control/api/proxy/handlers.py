@@ -409,12 +409,11 @@ class ProxyApi:
         """Store the additional reports of a proxy."""
         self._nodes.set_packs(node, packs=headers.get(ON_DEMAND_HEADER) is not None)
         node.counts_calls = headers.get(CALLS_HEADER) is not None
-        certificates = read_report(headers, CERTIFICATES_HEADER, CertificateReport())
+        node.certificates = read_report(headers, CERTIFICATES_HEADER, CertificateReport())
         ejections = read_report(headers, EJECTED_HEADER, NO_EJECTIONS)
         node.refused_callers = read_problems(headers, REFUSED_CALLERS_HEADER)
-        node.record_problems(read_problems(headers, PROBLEMS_HEADER), trio.current_time())
+        node.problems = read_problems(headers, PROBLEMS_HEADER)
         node.differences = read_report(headers, DIFFERENCES_HEADER, DifferenceReport())
-        node.record_certificates(certificates, trio.current_time())
         node.ejections, node.reported_at = ejections, trio.current_time()
         self._nodes.set_failed_connects(node, read_report(headers, FAILED_CONNECTS_HEADER, FailedLinks()))
         node.has_open_application = headers.get(OPEN_APPLICATION_HEADER) == b"1"

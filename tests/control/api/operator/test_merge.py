@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from meshd.control.api.operator.merge import merge_nodes, merge_waits
-from meshd.protocol.messages.operator import WaitingProxy, WaitResponse
+from meshd.protocol.messages.operator import RejectedPart, WaitingProxy, WaitResponse
 from meshd.protocol.messages.proxy import (
     AbsentNode,
     CertificateStatus,
@@ -41,6 +41,6 @@ def test_a_change_has_arrived_only_when_it_is_everywhere():
     assert merge_waits([WaitResponse("new", True, errors=("a mistake",)), done]).errors == ("a mistake",)
 
 
-def test_previous_code_at_a_proxy_of_another_control_plane_counts():
-    own, other = WaitResponse("new", True), WaitResponse("new", True, outdated=("Adapter a/b",))
-    assert merge_waits([own, other]).outdated == ("Adapter a/b",)
+def test_a_rejection_at_a_proxy_of_another_control_plane_counts():
+    rejected = (RejectedPart("shop", "Adapter a/b", "the previous code remains active", fails_wait=True),)
+    assert merge_waits([WaitResponse("new", True), WaitResponse("new", True, rejected=rejected)]).rejected == rejected
