@@ -6,9 +6,8 @@ from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 from meshd.config.documents.text import to_plain_data
-from meshd.config.kinds.registry import GATEWAY_API
+from meshd.config.kinds.registry import GATEWAY_API, MESHD
 from meshd.config.yaml.document import CLUSTER_PREFIX, Document
-from meshd.control.sources.kubernetes.conversion import is_of_mesh
 from meshd.grouping import grouped
 
 CLUSTER_KINDS: Final = ("Ingress", "Service")
@@ -22,12 +21,17 @@ def different_resources(wanted: Iterable[Document], stored: Iterable[Document], 
     by_key = grouped((document.key, document) for document in stored)
     different = []
     for document in wanted:
-        if is_cluster and not (is_of_mesh(document.key.group) or document.kind in CLUSTER_KINDS):
+        if is_cluster and not _is_compared_in_cluster(document):
             continue
         definitions = by_key.get(document.key, ())
         if not definitions or not all(_is_same(document, definition) for definition in definitions):
             different.append(str(document.key))
     return different
+
+
+def _is_compared_in_cluster(document: Document) -> bool:
+    group = document.key.group
+    return group.endswith(".istio.io") or group in (GATEWAY_API, MESHD) or document.kind in CLUSTER_KINDS
 
 
 def _is_same(wanted: Document, stored: Document) -> bool:
