@@ -7,7 +7,7 @@ connection counts until it returns, is forgotten, or is known to have ended. A p
 from __future__ import annotations
 
 import math
-from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any, Final, Protocol
 
@@ -373,13 +373,9 @@ class RolloutWaiter:
         listed = {name for change in history.changes[:count] for _, name in change.objects}
         texts = {name: (then, history.digests.get(name, "")) for name, then in history.texts_after(count).items()}
         try:
-            steps = self.changer.steps_of(Change("", 0.0, texts=texts))
+            documents, without_content = self._documents_in(texts), set[str]()
         except ChangeNotPossible:
-            steps, without_content = (), listed
-        else:
-            without_content = set()
-        written = (each for step in steps for each in (step.before, step.after))
-        documents = [each.entry.document for each in written if each and each.entry.document]
+            documents, without_content = [], listed
         if self.changer.deps.validating is not None:
             # The history has no texts of a cluster's own objects, such as Secrets.
             without_text = {name for name in listed if name.startswith(CLUSTER_KINDS)}
@@ -390,6 +386,12 @@ class RolloutWaiter:
             without_content.add(UNRECORDED)
         versions = [(str(document.key), self.facts.effects.applies_to(document)) for document in documents]
         return ResourceVersions([*versions, *((name, _applies_to_all) for name in without_content)])
+
+    def _documents_in(self, texts: Mapping[str, tuple[str, str]]) -> list[Document]:
+        """Return both versions of the resources that differ between the old and new texts."""
+        steps = self.changer.steps_of(Change("", 0.0, texts=texts))
+        versions = (version for step in steps for version in (step.before, step.after) if version)
+        return [version.entry.document for version in versions if version.entry.document]
 
 
 def _applies_to_all(_proxy: ProxyAttributes) -> bool:
