@@ -20,7 +20,7 @@ from meshd.protocol.snapshot.envoy import MANAGER, EnvoyPatch, current_name
 from meshd.protocol.snapshot.filters import AccessLists, FilterSpec, HeaderPolicies
 from meshd.protocol.snapshot.listener import FilterChain, Listener
 from meshd.protocol.snapshot.matches import Direction, HeaderOperations
-from meshd.protocol.snapshot.names import HTTP1_OFFER, INBOUND_PASSTHROUGH
+from meshd.protocol.snapshot.names import HTTP1_OFFER
 from meshd.protocol.snapshot.tracing import Tracing
 
 _REQUEST_PARTS: Final = ("HTTP_FILTER", "ROUTE_CONFIGURATION", "VIRTUAL_HOST", "HTTP_ROUTE")
@@ -39,11 +39,9 @@ def detected_chain(listener: Listener, chain: FilterChain) -> FilterChain | None
 
 
 def may_carry_requests(listener: Listener, chain: FilterChain) -> bool:
-    """Whether a TCP chain belongs to an inbound port of a service that declares no protocol."""
+    """Whether a TCP chain belongs to an inbound port without a declared protocol, also one that no service has."""
     port = chain.match.destination_port
-    if listener.direction is not Direction.INBOUND or chain.tcp is None or not port:
-        return False
-    if chain.tcp.clusters == ((INBOUND_PASSTHROUGH, 1),):
+    if listener.direction is not Direction.INBOUND or chain.tcp is None:
         return False
     return any(other.http is not None and other.match.destination_port == port for other in listener.chains)
 

@@ -6,6 +6,7 @@ import hashlib
 import os
 import socket
 import socketserver
+import subprocess
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -16,7 +17,7 @@ import pytest
 from tests.support.builders.disguises import DISGUISES, HEADERS, OTHER_PROTOCOLS, disguised
 from tests.support.builders.resources import resource
 from tests.support.servers.envoy import envoy_path
-from tests.support.system.namespaces import alone_with
+from tests.support.system.namespaces import PATH, alone_with, reason_against
 from tests.support.system.programs import PATIENCE, QUIET, Program, needs_linux, replace_file, running, until
 
 pytestmark = [pytest.mark.slow, needs_linux, pytest.mark.parametrize("envoy", [False, True], ids=["meshd", "envoy"])]
@@ -47,15 +48,15 @@ class Application(socketserver.ThreadingTCPServer):
 
 
 @contextmanager
-def sidecar(home: Path, *, envoy: bool) -> Iterator[tuple[Program, Application]]:
-    with alone_with(OWN, OTHER, OWN6, OTHER6), Application(("127.0.0.1", 8080), socketserver.BaseRequestHandler) as app:
+def sidecar(home: Path, *, envoy: bool, captured: bool = False) -> Iterator[tuple[Program, Application]]:
+    address = ("0.0.0.0" if captured else "127.0.0.1", 8080)
+    with alone_with(OWN, OTHER, OWN6, OTHER6), Application(address, socketserver.BaseRequestHandler) as app:
         threading.Thread(target=app.serve_forever, daemon=True).start()
         (home / "mesh.yaml").write_text(NOTHING)
         flags = [
             "--service",
             "web",
-            "--upstream",
-            ":8080",
+            *(("--captured",) if captured else ("--upstream", ":8080")),
             "--config",
             str(home / "mesh.yaml"),
             "--drain-timeout",
@@ -123,6 +124,23 @@ def test_other_machines_need_a_peer_authentication(tmp_path: Path, envoy: bool) 
                 program.wait_for("Envoy ends the running streams and TCP connections of denied clients only after")
             else:
                 until(lambda: not is_served(tcp))
+
+
+def test_a_captured_port_without_a_service_gets_no_forged_header(tmp_path: Path, envoy: bool) -> None:
+    def send(data: bytes) -> bool:
+        with socket.create_connection((OWN, 8080), PATIENCE, (OTHER, 0)) as connection:
+            return is_served(connection, data)
+
+    if reason := reason_against():
+        pytest.skip(reason)
+    with sidecar(tmp_path, envoy=envoy, captured=True) as (_, app):
+        rule = f"-t nat -A OUTPUT -s {OTHER} -p tcp --dport 8080 -j REDIRECT --to-ports 15006"
+        subprocess.run(["iptables", *rule.split()], check=True, env={"PATH": PATH})
+        assert send(b"\0\r\n\r\n")
+        assert send(b"GET / HTTP/1.0\r\nHost: a\r\n\r\n")
+        for header in HEADERS:
+            send(b"".join(disguised("HTTP/1.0", header)))
+            assert b"forged" not in app.received, header
 
 
 def test_no_disguise_carries_a_forged_header(tmp_path: Path, envoy: bool) -> None:
