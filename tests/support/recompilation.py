@@ -57,7 +57,11 @@ class Recompilation:
             # The proxies of one generation share a compiler, which has never seen another mesh.
             self._published, self._compiler = published, IncrementalCompiler()
             mesh = Mesh.of(documents, jwks=published.jwks, home=published.home)
-            self._mesh = attrs.evolve(mesh, ordered_certificates=published.ordered_certificates)
+            self._mesh = attrs.evolve(
+                mesh,
+                ordered_certificates=published.ordered_certificates,
+                gateway_only_ports=published.gateway_only_ports,
+            )
         halves = self._compiler.compile(self._mesh, scope)
         if (access := self._state.secret_access) is not None:
             halves = [half and access._restrict(half, self._mesh, scope) for half in halves]

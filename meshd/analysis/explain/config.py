@@ -350,7 +350,14 @@ class MeshConfiguration:
         """The mTLS mode of a workload's port, with the PeerAuthentication that sets it."""
         policies = peer_authentications_for(self.mesh.peer_authentications, namespace, self.mesh.root_namespace)
         has_upstream = has_upstream or self.has_upstream(namespace, labels, port)
-        return effective_mtls_mode(policies, namespace, labels, port, has_upstream=has_upstream)
+        return effective_mtls_mode(
+            policies,
+            namespace,
+            labels,
+            port,
+            has_upstream=has_upstream,
+            gateway_only_ports=self.mesh.gateway_only_ports,
+        )
 
     def has_upstream(self, namespace: str, labels: Labels, port: int) -> bool:
         """Whether a workload is a running sidecar with this port in ``--upstream``. Files do not show that."""

@@ -5,25 +5,28 @@ sidecar there accepts plaintext from anybody, a client that reaches this address
 
 ``protected_endpoints`` finds the first fact, and ``admits_anybody`` the second. Both send sample requests through the
 snapshots that running proxies have got, because the question is about addresses. A proxy's snapshot has two halves.
+``gateway_only_ports`` finds both for a mesh that is not published yet.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from itertools import islice, product
 from typing import Final
 
+from meshd.analysis.protections.coverage import Coverage
 from meshd.analysis.protections.effects import ANY_LABEL, Effect, Matching, sample_request
 from meshd.analysis.protections.entrances import Entrance, entrance_of, http_entrances, is_incidental
 from meshd.analysis.protections.examples import match_examples
 from meshd.analysis.protections.traces import Hop, Trace
 from meshd.config.model.hosts import covers
+from meshd.config.model.proxy import SERVICE_LABEL
 from meshd.errors import MeshdError
 from meshd.protocol.snapshot.chains import ConnectionProperties, select_chain
 from meshd.protocol.snapshot.matches import MatchKind, RouteMatch, StringMatch
 from meshd.protocol.snapshot.matching import compile_string
-from meshd.protocol.snapshot.names import VIRTUAL_INBOUND
+from meshd.protocol.snapshot.names import VIRTUAL_INBOUND, parse_cluster_name
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import Forward, Rewrite, Route
 from meshd.request.exchange import Exchange
@@ -37,7 +40,7 @@ def protected_endpoints(halves: Sequence[Snapshot]) -> dict[tuple[str, int], dic
 
     For example, ``{("10.0.0.3", 8080): {"/admin/any-name": "Password shop/staff"}}``.
     """
-    paths_by_cluster = _protected_clusters(halves)
+    paths_by_cluster = _protected_clusters(list(_gateway_protections(halves)))
     endpoints: dict[tuple[str, int], dict[str, str]] = {}
     for half in halves:
         for group in half.endpoints:
@@ -49,10 +52,32 @@ def protected_endpoints(halves: Sequence[Snapshot]) -> dict[tuple[str, int], dic
     return endpoints
 
 
-def _protected_clusters(halves: Sequence[Snapshot]) -> dict[str, dict[str, str]]:
+def gateway_only_ports(coverage: Coverage) -> Iterator[tuple[str, str, int]]:
+    """The namespace, service and port of each registered workload whose requests only a gateway protects."""
+    for gateway in filter(coverage.selecting, coverage.gateways):
+        sites = (entrance for entrance in coverage.compile(gateway).entrances if entrance.virtual_host)
+        protections = [(site, protection) for site in sites for protection in site.login_effects]
+        for cluster, paths in _protected_clusters(protections).items():
+            name = parse_cluster_name(cluster)
+            if name is not None and name.port.isdecimal():
+                yield from _unprotected_ports(coverage, name.host, int(name.port), paths)
+
+
+def _unprotected_ports(
+    coverage: Coverage, host: str, port: int, paths: Collection[str]
+) -> Iterator[tuple[str, str, int]]:
+    for service in coverage.mesh.by_host.get(host, ()):
+        for proxy in coverage.sidecars_of(service):
+            name, compiled = dict(proxy.scope.labels).get(SERVICE_LABEL), coverage.compile(proxy)
+            own_port = compiled.target_ports.get(port)
+            for entrance in compiled.entrances:
+                if name and entrance.port == own_port and any(_passes_policies(entrance, path) for path in paths):
+                    yield proxy.scope.namespace, name, entrance.port
+
+
+def _protected_clusters(protections: Sequence[tuple[Entrance, Effect]]) -> dict[str, dict[str, str]]:
     """The same by cluster. A route that redirects, or responds by itself, leads to none."""
     clusters: dict[str, dict[str, str]] = {}
-    protections = list(_gateway_protections(halves))
     entrances = {entrance for entrance, _ in protections}
     for entrance, protection in protections:
         if is_incidental(protection, entrance, entrances):
@@ -98,9 +123,18 @@ def _protected_routes(protection: Effect, entrance: Entrance) -> Iterator[tuple[
     route_paths = [route.match.path for route in routes]
     for path in _sample_paths([*protection.operation.paths, *route_paths])[:MAX_PATHS]:
         requests = (sample_request(host, entrance.port, path) for host in hosts)
-        if any(map(protection.matches_url_of_rule, requests)):
+        if any(_needs_login(protection, entrance, request) for request in requests):
             for route in _routes_for(path, routes):
                 yield route, path
+
+
+def _needs_login(protection: Effect, entrance: Entrance, request: Exchange) -> bool:
+    """An ALLOW rule for known clients does not protect what another one makes public for all methods."""
+    if not protection.matches_url_of_rule(request):
+        return False
+    open_rules = entrance.open_effects if protection.matching is Matching.ALLOW else ()
+    unlimited = (rule for rule in open_rules if not (rule.operation.methods or rule.operation.not_methods))
+    return not any(rule.matches_operation(request) for rule in unlimited)
 
 
 def _sample_hosts(protection: Effect, entrance: Entrance) -> list[str]:

@@ -8,16 +8,22 @@ from contextlib import suppress
 import attrs
 
 from meshd.analysis.analyzers.context import AnalyzerContext, finding_of
-from meshd.analysis.analyzers.meshd.protections import PROTECTS_NO_WORKLOAD, SELECTOR_CODES
+from meshd.analysis.analyzers.meshd.protections import (
+    BYPASS_CODES,
+    PROTECTS_NO_WORKLOAD,
+    SELECTOR_CODES,
+    without_explained,
+)
 from meshd.analysis.analyzers.suppression import without_suppressed_findings
 from meshd.analysis.explain.config import MeshConfiguration
 from meshd.analysis.protections.coverage import Coverage, Evidence, KnownProxy, Policy
-from meshd.analysis.protections.gaps import GapCheck, restricts_traffic
+from meshd.analysis.protections.gaps import ACCESS_POLICY_KINDS, GapCheck, restricts_traffic
+from meshd.analysis.protections.placement import find_misplaced, misplaced_finding
 from meshd.analysis.protections.rewrites import rewrite_problems
 from meshd.analysis.protections.rules import RuleCheck
 from meshd.analysis.protections.selectors import SelectorCheck
 from meshd.config.compiler.policies.selection import protections_of
-from meshd.config.kinds.problems import Problem
+from meshd.config.kinds.problems import Level, Problem
 from meshd.config.kinds.security import PeerAuthentication
 from meshd.config.model.findings import Finding
 from meshd.config.model.mesh import Mesh
@@ -48,6 +54,15 @@ def running_findings(
     return tuple(findings)
 
 
+def with_bypass_errors(findings: Iterable[Finding]) -> tuple[Finding, ...]:
+    """The findings of what is in force. For files and plans, a bypass is a warning, because the rest may follow."""
+    result = []
+    for finding in findings:
+        is_bypass = finding.code in BYPASS_CODES and finding.resource.partition(" ")[0] in ACCESS_POLICY_KINDS
+        result.append(attrs.evolve(finding, level=Level.ERROR) if is_bypass else finding)
+    return tuple(result)
+
+
 def standalone_findings(
     documents: Iterable[Document], mesh: Mesh, scope: ProxyAttributes, *, has_identity: bool
 ) -> tuple[tuple[Finding, ...], tuple[str, ...]]:
@@ -63,7 +78,10 @@ def standalone_findings(
             own.append(policy)
         elif not selected:
             unused.append(policy)
-    return running_findings(coverage, own + unused), tuple(map(str, own))
+    documents = coverage.config.documents
+    misplaced = tuple(map(misplaced_finding, find_misplaced(documents, documents, (scope,))))
+    others = without_explained(with_bypass_errors(running_findings(coverage, own + unused)), misplaced)
+    return (*misplaced, *others), tuple(map(str, own))
 
 
 def _findings(coverage: Coverage, policies: Iterable[Policy], *, with_patches: bool = True) -> Iterator[Finding]:

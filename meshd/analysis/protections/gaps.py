@@ -31,7 +31,9 @@ _INVALID_REQUEST: Final = (
     "no request has its path or method; write a path as /login or /admin/*, without a query or a regular expression, "
     "and a method as POST"
 )
-_ACCESS_KINDS: Final = frozenset({"AuthorizationPolicy", "RequestAuthentication", *(name for _, name in ACCESS_KINDS)})
+ACCESS_POLICY_KINDS: Final = frozenset(
+    {"AuthorizationPolicy", "RequestAuthentication", *(name for _, name in ACCESS_KINDS)}
+)
 """A limit or a header often differs by version, host name or gateway on purpose."""
 
 
@@ -158,7 +160,7 @@ class GapCheck:
                 yield from self._routed_ports(proxy, effects)
                 if names_ports:
                     yield from self._value_problems(proxy)
-        if self._policy.kind in _ACCESS_KINDS and not self._is_for_namespace:
+        if self._policy.kind in ACCESS_POLICY_KINDS and not self._is_for_namespace:
             yield from self._other_versions()
 
     def _value_problems(self, proxy: KnownProxy) -> Iterator[Problem]:
@@ -201,7 +203,7 @@ class GapCheck:
 
     def _gateway_gaps(self, proxy: KnownProxy) -> Iterator[Problem]:
         compiled = self._coverage.compile(proxy)
-        if self._policy.kind not in _ACCESS_KINDS or any(effect.ports for effect in self._effects(proxy)):
+        if self._policy.kind not in ACCESS_POLICY_KINDS or any(effect.ports for effect in self._effects(proxy)):
             return
         covered = dict.fromkeys(self._coverage.covered(str(self._policy), proxy))
         hosts = {entrance.host for entrance in covered} - {"*"}

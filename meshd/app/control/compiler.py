@@ -45,7 +45,10 @@ class _PartialCompiler:
     def compile(self, whole: Mesh, scope: ProxyAttributes, documents: Documents) -> _Compiled:
         if self._last is None or self._last[0] is not whole or self._last[1] is not documents:
             mesh = self._builder.build(documents, jwks=whole.jwks, home=whole.home)
-            self._last = whole, documents, attrs.evolve(mesh, ordered_certificates=whole.ordered_certificates)
+            mesh = attrs.evolve(
+                mesh, ordered_certificates=whole.ordered_certificates, gateway_only_ports=whole.gateway_only_ports
+            )
+            self._last = whole, documents, mesh
         return _compile(self._compiler, self._last[2], scope)
 
 

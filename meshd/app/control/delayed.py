@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -38,6 +38,8 @@ class DelayedFindings:
     _background: BackgroundAnalysis
     _work: Work
     _protections: ProtectionFindings
+    misplaced: Callable[[], tuple[Finding, ...]] = attrs.field(default=tuple, init=False)
+    """``MisplacedProtections.findings``."""
     _lasting: tuple[Finding, ...] = attrs.field(default=(), init=False)
     _present: tuple[Finding, ...] = attrs.field(default=(), init=False)
     _ages: FindingAges = attrs.field(factory=FindingAges, init=False)
@@ -49,8 +51,8 @@ class DelayedFindings:
     @property
     def findings(self) -> tuple[Finding, ...]:
         """Those that say something new."""
-        others = self._background.findings
-        of_protections = without_explained(self._protections.findings, others)
+        others, misplaced = self._background.findings, self.misplaced()
+        of_protections = (*misplaced, *without_explained(self._protections.findings, (*others, *misplaced)))
         return (*of_protections, *without_repetitions(self._lasting, (*others, *of_protections)))
 
     async def run(self) -> None:

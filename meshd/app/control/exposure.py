@@ -1,52 +1,116 @@
-"""Warns in ``meshd check`` if clients can reach a protected service around its gateway.
+"""Closes the ways around a gateway's protection that lead through the port of a container, and reports the others.
 
-The node agent reports the published ports of containers (``features/docker/capture/problems.py``).
+The node agent reports the published ports that stay open (``features/docker/capture/problems.py``).
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
-from meshd.analysis.protections.exposure import admits_anybody, protected_endpoints
+import attrs
+
+from meshd.analysis.analyzers.meshd.protections import UNPROTECTED_WAY
+from meshd.analysis.analyzers.suppression import without_suppressed_findings
+from meshd.analysis.explain.config import MeshConfiguration
+from meshd.analysis.protections.coverage import CompiledProxies, Coverage
+from meshd.analysis.protections.exposure import admits_anybody, gateway_only_ports, protected_endpoints
+from meshd.config.kinds.problems import Level
+from meshd.config.model.findings import Finding
+from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import GATEWAY, ProxyAttributes
-from meshd.control.health.lines import report
+from meshd.config.yaml.document import Document
 from meshd.control.publisher import Publisher
 from meshd.control.registry.proxies import Nodes
 from meshd.control.registry.status import Node
+from meshd.grouping import grouped
 from meshd.net.address import is_loopback
-from meshd.protocol.messages.health import PROXIES, WARNING, Line
+from meshd.net.owners import Contained, Owner
 from meshd.protocol.snapshot.root import Snapshot
+from meshd.text import first_names
+
+_Protected = tuple[int, str, str]
+"""The port of an endpoint, a path, and the protection that a gateway has for it."""
+_PLAINTEXT = (
+    "the sidecar accepts plaintext; set `mode: STRICT` in a PeerAuthentication, or on the gateway's machine use "
+    "--inbound 127.0.0.1:PORT"
+)
+_OPEN_APPLICATION = "the application listens on the network; let it listen only on 127.0.0.1"
 
 
-def check_exposure(
-    publisher: Publisher[Any, ProxyAttributes], registry: Nodes, nodes: Sequence[Node]
-) -> Iterator[Line]:
-    """Check these sidecars against the gateways of all control planes."""
-    gateways = {node.scope: node for node in registry.local_and_remote if node.scope.kind == GATEWAY}
-    by_host: dict[str, set[tuple[int, str, str]]] = {}
+@attrs.define(eq=False)
+class ContainerPorts:
+    """Decides ``Mesh.gateway_only_ports``. Docker may publish any port of a container."""
+
+    _nodes: Nodes
+    _compiled: CompiledProxies | None = attrs.field(default=None, init=False)
+    _ports: frozenset[tuple[str, str, int]] = attrs.field(default=frozenset(), init=False)
+
+    def close(self, mesh: Mesh, documents: Sequence[Document]) -> Mesh:
+        """The mesh in which the containers behind a gateway's protection refuse the plaintext of other machines."""
+        workloads = self._nodes.endpoints
+        has_containers = self._ports or any(workload.registration.ports for workload in workloads)
+        if not has_containers or not (mesh.extensions or mesh.authorization_policies):
+            self._compiled, self._ports = None, frozenset()
+            return mesh
+        # A stopped container keeps its ports, so that its successor is never open.
+        processes = {
+            (workload.namespace, workload.registration.service)
+            for workload in workloads
+            if workload.registration.inbound_port and not workload.registration.ports
+        }
+        proxies = tuple(node.scope for node in self._nodes.local_and_remote)
+        with Contained(Owner.JOB, "analysis"):
+            config = MeshConfiguration(tuple(documents), mesh, complete=True, proxies=proxies)
+            coverage = Coverage(config, self._compiled)
+            self._ports = frozenset(port for port in gateway_only_ports(coverage) if port[:2] not in processes)
+            self._compiled = coverage.compiled
+        return attrs.evolve(mesh, gateway_only_ports=self._ports)
+
+
+async def exposure_findings(
+    publisher: Publisher[Any, ProxyAttributes], nodes: Nodes, documents: Sequence[Document]
+) -> tuple[Finding, ...]:
+    """The errors of the protections that clients can bypass at the sidecars of this control plane."""
+    gateways = {node.scope: node for node in nodes.local_and_remote if node.scope.kind == GATEWAY}
+    await publisher.catch_up(gateways)
+    by_host: dict[str, set[_Protected]] = {}
     for gateway in gateways.values():
         for (host, port), paths in protected_endpoints(_halves(publisher, gateway)).items():
             by_host.setdefault(host, set()).update((port, path, name) for path, name in paths.items())
-    sidecars, applications = set(), set()
-    for node in nodes:
-        registration = node.workload.registration
-        if registration.ports or not registration.inbound_port:
+    sidecars = [node for node in nodes if node.workload.address in by_host]
+    await publisher.catch_up(node.scope for node in sidecars)
+    places = grouped(
+        place for node in sidecars for place in _open_places(publisher, node, by_host[node.workload.address])
+    )
+    if not places:
+        return ()
+    resources = {resource for resource, _ in places}
+    protections = {str(document.key): document for document in documents if str(document.key) in resources}
+    findings = []
+    for (resource, cause), listed in sorted(places.items()):
+        if document := protections.get(resource):
+            message = f"requests can bypass this policy at {first_names(sorted(set(listed)))}: {cause}"
+            findings.append(Finding(UNPROTECTED_WAY.code, Level.ERROR, message, resource, document.origin))
+    return without_suppressed_findings(findings, protections.values())
+
+
+def _open_places(
+    publisher: Publisher[Any, ProxyAttributes], node: Node, protected: Iterable[_Protected]
+) -> Iterator[tuple[tuple[str, str], str]]:
+    """Each protection that a sidecar leaves open, with the cause, and the place."""
+    registration = node.workload.registration
+    if registration.ports or not registration.inbound_port:
+        return
+    is_reachable = registration.anywhere or not is_loopback(registration.address)
+    for port, path, name in protected:
+        # A captured workload has the ports of its application, and no other sidecar has its address.
+        if registration.app_port and port != registration.inbound_port:
             continue
-        is_reachable = registration.anywhere or not is_loopback(registration.address)
-        for port, path, name in by_host.get(node.workload.address, ()):
-            # A captured workload has the ports of its application, and no other sidecar has its address.
-            if registration.app_port and port != registration.inbound_port:
-                continue
-            if is_reachable and admits_anybody(_halves(publisher, node), registration.app_port or port, path):
-                sidecars.add(f"{node.full_name}: port {port} bypasses {name}")
-            if node.has_open_application:
-                applications.add(f"{node.full_name}: port {registration.app_port} bypasses {name}")
-    text = "some protected services can be reached around their gateway, because"
-    hint = "set `mode: STRICT` in a PeerAuthentication; on the gateway's machine, --inbound 127.0.0.1:PORT is enough"
-    yield from report(PROXIES, WARNING, f"{text} their sidecar accepts plaintext", sorted(sidecars), hint)
-    hint = "let the application listen only on 127.0.0.1"
-    yield from report(PROXIES, WARNING, f"{text} their application listens on the network", sorted(applications), hint)
+        if is_reachable and admits_anybody(_halves(publisher, node), registration.app_port or port, path):
+            yield (name, _PLAINTEXT), f"port {port} of {node.full_name}"
+        if node.has_open_application:
+            yield (name, _OPEN_APPLICATION), f"port {registration.app_port} of {node.full_name}"
 
 
 def _halves(publisher: Publisher[Any, ProxyAttributes], node: Node) -> tuple[Snapshot, ...]:

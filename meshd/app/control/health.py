@@ -15,7 +15,6 @@ import attrs
 import trio
 
 from meshd.app.control.ca import Ca
-from meshd.app.control.exposure import check_exposure
 from meshd.app.control.kubernetes.webhooks import open_bundle_updater
 from meshd.app.control.pipeline import ConfigPipeline
 from meshd.app.control.proxies import ProxyRegistry
@@ -90,7 +89,6 @@ def open_health(
         guards=watchers.guards,
         incidents=watchers.incidents,
         warnings=_console_warnings(settings, deps, console),
-        exposure=partial(check_exposure, state.publisher, registry.nodes),
         blocked_tunnels=check_tunnels,
         missing_roles=None if access is None else partial(access.check, state.publisher),
         vault=None if state.vault is None else state.vault.probe,

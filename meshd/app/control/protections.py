@@ -19,8 +19,10 @@ from meshd.analysis.protections.changes import (
     next_report,
     without_restarting,
 )
+from meshd.analysis.protections.findings import with_bypass_errors
 from meshd.app.control.changes import BackgroundAnalysis, PlannedMeshes
 from meshd.app.control.envoy import MAX_ADMISSION_DOCUMENTS
+from meshd.app.control.exposure import exposure_findings
 from meshd.config.model.findings import Finding
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
@@ -56,8 +58,11 @@ class ProtectionFindings:
                 with Contained(Owner.JOB, "analysis"):
                     self._report = await self._work(partial(next_report, report, tuple(documents), mesh, proxies))
                     self._documents = documents
-            if self._report is not None:
-                self.findings = without_restarting(self._report.findings, mesh, self._nodes.recently_gone())
+            findings = () if self._report is None else with_bypass_errors(self._report.findings)
+            findings = without_restarting(findings, mesh, self._nodes.recently_gone())
+            with Contained(Owner.JOB, "analysis"):
+                findings += await exposure_findings(self._publisher, self._nodes, documents)
+            self.findings = findings
 
     async def of_change(
         self, before: tuple[Document, ...], meshes: PlannedMeshes, known: tuple[Finding, ...]

@@ -268,6 +268,7 @@ class ChainBuilder:
     inbound_policies: InboundPolicies
     scope: ProxyAttributes
     connection_settings: ConnectionSettings
+    gateway_only_ports: frozenset[tuple[str, str, int]] = frozenset()
 
     def chains(self, served: InboundPort, port: int) -> tuple[FilterChain, ...]:
         """The chains of one port (0: of all ports without chains of their own)."""
@@ -282,7 +283,12 @@ class ChainBuilder:
         # Other ports get only captured connections, which continue to the address that their client has called.
         has_upstream = scope.has_upstream and served is not PASSTHROUGH_PORT
         effective = effective_mtls_mode(
-            self.inbound_policies.policies, scope.namespace, scope.labels, port, has_upstream=has_upstream
+            self.inbound_policies.policies,
+            scope.namespace,
+            scope.labels,
+            port,
+            has_upstream=has_upstream,
+            gateway_only_ports=self.gateway_only_ports,
         )
         mode = effective.mode
         if served.tls is not None and mode is _DISABLE:
@@ -367,7 +373,7 @@ def compile_inbound(
     scope, config = view.scope, view.mesh.config
     connection_settings = ConnectionSettings.of(view.own_config)
     served = served_ports(view, sidecar)
-    builder = ChainBuilder(inbound_policies, scope, connection_settings)
+    builder = ChainBuilder(inbound_policies, scope, connection_settings, view.mesh.gateway_only_ports)
     # A policy may name ports that no service has; they are passed through, with the mTLS mode of this policy.
     policy_ports = sorted(
         {*ports_with_mode(inbound_policies.policies, scope.namespace, scope.labels), *dict(inbound_policies.by_port)}

@@ -1,9 +1,10 @@
-"""Holds back new routes while a protection that may belong to them is unreadable. Pure.
+"""Holds back new routes while a protection that may belong to them is unreadable or misplaced. Pure.
 
 ``RouteHold`` changes the set of a store: a held resource becomes an invalid one. So its running version stays in
 force and survives a restart, and all commands that report errors report it.
 
 1. A protection is unreadable if it has an error that no substitute covers, or if its file cannot be opened.
+   A misplaced one (``analysis/protections/placement.py``) counts the same.
 2. Meanwhile, a route is held back if it is new, or if it may serve a request that its running version does not.
 3. A removed route stays if a held one has one of its hosts, because it may only have been renamed. It also stays if
    another route of its host would take its requests.
@@ -23,7 +24,7 @@ import attrs
 
 from meshd.config.documents.installation import SETTINGS_KEY
 from meshd.config.documents.merge import EffectiveSourceSet, SourceEntries, entry_precedence
-from meshd.config.documents.source import Entry, Place, SourceSet
+from meshd.config.documents.source import Entry, Hold, Place, SourceSet
 from meshd.config.documents.text import as_object
 from meshd.config.kinds.problems import Level
 from meshd.config.kinds.registry import CORE, GATEWAY_API, INGRESS, NETWORKING
@@ -33,7 +34,7 @@ from meshd.config.yaml.document import Document, Key, Origin
 from meshd.config.yaml.namespaces import directory_namespace
 from meshd.config.yaml.protections import PROTECTION_KINDS
 from meshd.grouping import grouped
-from meshd.incremental.persistent import ChunkCache
+from meshd.incremental.persistent import ChunkCache, difference
 from meshd.text import look_up_json
 
 ROUTE_KINDS: Final = frozenset(
@@ -72,24 +73,62 @@ Recall = Callable[[Callable[[Key], bool]], Sequence[Entry]]
 
 
 @attrs.frozen
+class Misplaced:
+    """A valid protection that selects nothing in its namespace, and is meant for a workload of another one."""
+
+    protection: Document
+    problem: str
+    namespaces: frozenset[str] | None
+    """Those whose routes may need it; None for all, because it is meant for a gateway."""
+
+    @property
+    def cause(self) -> str:
+        """Why a route is held back."""
+        return f"{self.protection.key} protects no workload: {self.problem}"
+
+
+FindMisplaced = Callable[[Sequence[Document]], Sequence[Misplaced]]
+"""Returns the misplaced protections among the valid resources of a store."""
+
+
+def hold_of(misplaced: Sequence[Misplaced], since: float) -> Hold:
+    """What these protections mean for the routes of other sources."""
+    namespaces: set[str] = set()
+    for found in misplaced:
+        if found.namespaces is None:
+            return Hold(found.cause, since)
+        namespaces |= found.namespaces
+    return Hold(misplaced[0].cause, since, frozenset(namespaces))
+
+
+@attrs.frozen
 class _Unreadable:
-    """A protection that is unreadable, or a file that may have one."""
+    """A protection that is unreadable or misplaced, or a file that may have one."""
 
     origin: Origin
     namespace: str = ""
     """Only in a cluster or a namespace directory. In any other file, the namespace may be the mistake."""
     since: str = "~"
     """The creation time of an object that was never valid; otherwise a text that sorts after all times."""
+    misplacement: str = ""
 
     @property
     def cause(self) -> str:
-        return f"{self.origin} is unreadable and may be a protection: correct or remove it"
+        return self.misplacement or f"{self.origin} is unreadable and may be a protection: correct or remove it"
 
 
 class RouteHold:
     """Follows the sets of one store."""
 
-    def __init__(self) -> None:
+    def __init__(self, find_misplaced: FindMisplaced = lambda _documents: ()) -> None:
+        self.find_misplaced = find_misplaced
+        """Only a control plane knows the workloads of other namespaces."""
+        self.recalled_since = 0.0
+        """``Hold.since`` of the last process, which may have known more workloads than the first set does; or 0."""
+        self._misplaced: Sequence[Misplaced] = ()
+        self._entries: Sequence[Entry] = ()
+        self._hosts_since = 0.0
+        self._has_unreadable = False
         self._relevant = ChunkCache[Entry, Entry](lambda some: filter(_is_relevant, some))
         self._invalid = ChunkCache[Entry, Entry](lambda some: [each for each in some if each.document is None])
         self._running: SourceEntries | None = None
@@ -97,14 +136,34 @@ class RouteHold:
         self.cause = ""
         """Why new routes are held back after the last set; "" if they are not."""
 
+    @property
+    def depends_on_workloads(self) -> bool:
+        """Whether ``apply`` may have another result for the same set, because a workload has started or ended."""
+        return bool(self._misplaced or self._hosts_since)
+
+    def note_held_host(self, since: float) -> None:
+        """Another source holds back a route of this time for a misplaced protection. A restart must do so too."""
+        self._hosts_since = min(self._hosts_since or since, since)
+
+    def for_other_sources(self, since: float) -> Hold | None:
+        """The hold after the last set."""
+        if not self.cause:
+            return None
+        since = min(self._hosts_since or since, since)
+        return Hold(self.cause, since) if self._has_unreadable else hold_of(self._misplaced, since)
+
     def apply(self, sources: SourceSet, recall: Recall = lambda _wanted: ()) -> SourceSet:
         """The set that may be published; ``sources`` itself if nothing is held back. Only the first call recalls."""
         entries = self._relevant(sources.entries)
         invalid = self._invalid(entries)
+        self._update_misplaced(sources, entries)
+        misplaced = [part for found in self._misplaced for part in _as_unreadable(found, sources)]
         if self._running is None:
-            self._running = _running_at_start(sources, entries, invalid, recall)
+            self._running = _running_at_start(sources, entries, invalid, misplaced, recall)
         running = self._running.good
         unreadable = sorted(_find_unreadable(sources, invalid, running), key=lambda each: str(each.origin))
+        self._has_unreadable = bool(unreadable)
+        unreadable += misplaced
         self.cause = unreadable[0].cause if unreadable else ""
         reasons = _find_held(sources, entries, running, unreadable) if unreadable else {}
         if reasons:
@@ -112,6 +171,17 @@ class RouteHold:
             entries = self._relevant(sources.entries)
         self._running.accept(attrs.evolve(sources, entries=entries, findings=()))
         return sources
+
+    def _update_misplaced(self, sources: SourceSet, entries: Sequence[Entry]) -> None:
+        """The search reads all resources, so it runs only if its result can hold a route back or release one."""
+        removed, added = difference(self._entries, entries)
+        self._entries = entries
+        if self.depends_on_workloads or any(
+            entry.document and _is_route(entry.document) for entry in (*removed, *added)
+        ):
+            self._misplaced = self.find_misplaced([entry.document for entry in sources.entries if entry.document])
+        if not self._misplaced:
+            self._hosts_since = 0.0
 
     def _without(
         self, sources: SourceSet, running: Mapping[Key, Sequence[Entry]], reasons: Mapping[Key, str]
@@ -158,16 +228,21 @@ def _is_relevant(entry: Entry) -> bool:
 
 
 def _running_at_start(
-    sources: SourceSet, entries: Sequence[Entry], invalid: Sequence[Entry], recall: Recall
+    sources: SourceSet,
+    entries: Sequence[Entry],
+    invalid: Sequence[Entry],
+    misplaced: Sequence[_Unreadable],
+    recall: Recall,
 ) -> SourceEntries:
     """What the last process ran. Without errors, the present entries replace it at once."""
-    has_errors = invalid or sources.kept or any(finding.level is Level.ERROR for finding in sources.findings)
+    has_file_errors = any(finding.level is Level.ERROR for finding in sources.findings)
+    has_errors = invalid or misplaced or sources.kept or has_file_errors
     recalled = recall(_is_tracked) if has_errors else ()
     good = {(entry.key, entry.file): entry for entry in recalled if entry.key is not None}
     if sources.cluster is not None and has_errors:
         # A new pod has no record, and no record has the kinds of Kubernetes. It must not take running sites down.
         unreadable = _find_unreadable(sources, invalid, grouped((key, entry) for (key, _), entry in good.items()))
-        since = min((each.since for each in unreadable), default="~")
+        since = min((each.since for each in (*unreadable, *misplaced)), default="~")
         for entry in entries:
             document = entry.document
             if document is None or not _is_route(document) or document.creation_timestamp >= since:
@@ -196,6 +271,16 @@ def _find_unreadable(
         paths = {finding.origin.file for finding in sources.findings if finding.level is Level.ERROR}
         paths.update(path for (key, _), path in (sources.kept or {}).items() if path and key.kind in PROTECTION_KINDS)
         yield from (_in_file(Origin(path or sources.name)) for path in paths if PurePath(path).name != "lost+found")
+
+
+def _as_unreadable(misplaced: Misplaced, sources: SourceSet) -> list[_Unreadable]:
+    """One item for each namespace whose routes it holds back. A team must not stop those of another one."""
+    protection = misplaced.protection
+    namespaces = misplaced.namespaces or {directory_namespace(protection.origin.file) or ""}
+    if sources.cluster is not None:
+        namespaces = {protection.namespace}
+    since = protection.creation_timestamp or "~"
+    return [_Unreadable(protection.origin, namespace, since, misplaced.cause) for namespace in sorted(namespaces)]
 
 
 def _in_file(origin: Origin) -> _Unreadable:

@@ -200,6 +200,8 @@ class Mesh:
     """The public keys for the tokens of the mesh's own workloads; "" if there is no signer."""
     ordered_certificates: OrderedCertificates | None = None
     """None if the control plane orders no certificates."""
+    gateway_only_ports: frozenset[tuple[str, str, int]] = frozenset()
+    """The namespace, service and port of the containers whose requests only a gateway protects. A control plane sets it."""
     config: MeshConfig = MeshConfig()
     networks: Networks = Networks()
     tunnels: MeshTunnels | None = None

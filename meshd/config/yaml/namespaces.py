@@ -50,12 +50,25 @@ def namespace_below(directory: str) -> str | None:
     return directory_namespace(f"{directory}/file")
 
 
-def is_local(metadata: Mapping[str, Any]) -> bool:
+def is_local(metadata: Mapping[str, Any], kind: object = "") -> bool:
     """Whether a resource is only for the mesh whose own store has it, so that it does not move with a directory."""
     annotations = metadata.get("annotations")
     if isinstance(annotations, dict) and annotations.get(LOCAL_ANNOTATION) == "true":
         return True
+    # A label can publish the same site here, and would do so without the password.
+    return kind != "Password" and _is_published(metadata)
+
+
+def _is_published(metadata: Mapping[str, Any]) -> bool:
     return metadata.get("namespace") in _PRIVILEGED and str(metadata.get("name")).startswith(_PUBLISHED_PREFIX)
+
+
+def published_password_error(metadata: Mapping[str, Any], namespace: str) -> Problem | None:
+    """The error for a resource of ``meshd publish`` that is not skipped."""
+    if not _is_published(metadata):
+        return None
+    hint = f'move it out of that directory; if this mesh needs no password, annotate it with {LOCAL_ANNOTATION}: "true"'
+    return error((), printable(f"a Password of `meshd publish` protects nothing in {PREFIX}{namespace}: {hint}"))
 
 
 def placement_problem(file: str, group: str, kind: str) -> Problem | None:

@@ -131,8 +131,6 @@ class Health:
     incidents: IncidentWatch
     warnings: tuple[Line, ...]
     """About the settings, only for operators."""
-    exposure: Callable[[Sequence[Node]], Iterable[Line]]
-    """Returns the ways to these sidecars that lead around a gateway's protection."""
     blocked_tunnels: Callable[[Mesh], Iterable[Line]]
     missing_roles: Callable[[Sequence[Node]], Iterable[Line]] | None
     """Returns the proxies among these to which Kubernetes RBAC denies a key."""
@@ -231,7 +229,6 @@ class Health:
             *label(Check.NODE_CAPTURE, self.capture.check()),
             *feature_lines(self.features, Check.CONTAINERS),
             *label(Check.CONTAINERS, self.nodes.sites.check()),
-            *label(Check.PROXIES, self.exposure(connected)),
             *label(Check.PROXIES, self.missing_roles(connected) if self.missing_roles else ()),
             *check_outages(connected),
             *check_reports(self.agents.problems(), PROXIES, "node agents"),

@@ -207,13 +207,13 @@ class LocalOnly(StrEnum):
     UPSTREAM = "upstream"
     """The sidecar has ``--upstream``, and no PeerAuthentication sets a mode. The application may listen only on loopback."""
     PASSWORD = "password"  # noqa: S105 - not a password
-    """A gateway checks a password for this container."""
+    """A gateway checks a password or another proof for this container."""
 
     @property
     def reason(self) -> str:
         """The cause, as a clause."""
         if self is LocalOnly.PASSWORD:
-            return "the label meshd.dev/password protects this container"
+            return "a gateway's password or policy protects this container"
         return "no PeerAuthentication sets its mode"
 
     @property

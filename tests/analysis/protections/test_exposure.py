@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from meshd.analysis.protections.exposure import admits_anybody, protected_endpoints
-from meshd.app.control.exposure import check_exposure
 from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.model.mesh import Mesh
 from meshd.control.registry.status import scope_of
@@ -123,15 +122,12 @@ def test_by_default_a_sidecar_admits_no_other_machine():
 
 
 @pytest.mark.slow
-async def test_the_warning_ends_with_strict(mesh):
+async def test_the_error_ends_with_strict(mesh):
     async def details():
         await mesh.sleep(15)
-        context = mesh.control.components.api_context
-        return [
-            each.partition(": ")[2]
-            for line in check_exposure(context.publisher, context.nodes, list(context.nodes))
-            for each in line.details
-        ]
+        findings = await mesh.control.program.pipeline.current_findings()
+        errors = (finding for finding in findings if finding.level == "Error")
+        return [(error.resource, error.message.partition(" of ")[0]) for error in errors]
 
     await mesh.service("shop")
     await mesh.service("api")
@@ -139,7 +135,7 @@ async def test_the_warning_ends_with_strict(mesh):
     await mesh.apply(SITE + password("paths: [/admin/*]"))
     assert await details() == []
     await mesh.apply(PERMISSIVE)
-    assert await details() == ["port 15006 bypasses Password istio-system/a"]
+    assert await details() == [("Password istio-system/a", "requests can bypass this policy at port 15006")]
     await mesh.apply(STRICT)
     assert await details() == []
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.app.control.exposure import check_exposure
 from meshd.cli.publish.ports import parse_site_url
 from meshd.config.documents.publish import Site, site_url
 from meshd.errors import ConfigError, MeshdError
@@ -119,6 +118,3 @@ async def test_the_starter_is_no_way_around_a_password(mesh: Mesh, service: str)
     program = mesh.control.program
     codes = {finding.code for finding in await program.pipeline.current_findings()}
     assert "MD0262" not in codes
-    assert not list(
-        check_exposure(program.components.publisher, program.components.nodes, list(program.components.nodes))
-    )

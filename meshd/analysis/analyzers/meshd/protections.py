@@ -18,14 +18,16 @@ PROTECTS_NO_WORKLOAD: Final = Code(
     "MD0068",
     "ProtectsNobody",
     Level.WARNING,
-    "A security policy selects no known workload: its namespace has none, or none with its labels.",
+    "A security policy selects no known workload: its namespace has none, or none with its labels. In a "
+    "running mesh, it is an error if the policy is meant for a workload of another namespace.",
     "Correct its namespace or its selector. For the whole mesh, put it into the root namespace without a selector.",
 )
 REWRITE_BYPASSES: Final = Code(
     "MD0215",
     "RewriteBypassesProtection",
     Level.WARNING,
-    "Because of a rewrite, a protected page also has a path that the policy does not cover.",
+    "Because of a rewrite, a protected page also has a path that the policy does not cover. In a running mesh, "
+    "this is an error for a policy that decides about access.",
     "Add that path to the policy.",
 )
 REWRITE_ENDS_EXEMPTION: Final = Code(
@@ -46,16 +48,17 @@ NEEDS_HTTP: Final = Code(
     "MD0261",
     "ProtectionNeedsHttp",
     Level.WARNING,
-    "A security policy checks only HTTP requests, but its workload or host is reached with TCP, TLS or TLS passthrough.",
+    "A security policy checks only HTTP requests, but its workload or host is reached with TCP, TLS or TLS passthrough. "
+    "In a running mesh, this is an error for a policy that decides about access.",
     "Declare the port as HTTP, terminate TLS at the gateway, or restrict the callers with an AuthorizationPolicy.",
 )
 UNPROTECTED_WAY: Final = Code(
     "MD0262",
     "UnprotectedWay",
     Level.WARNING,
-    "A security policy is in force, but another host name, gateway or workload serves the same requests without one of its "
-    "kind.",
-    "Widen the scope or the selector. If the difference is intended, suppress the finding with an annotation.",
+    "A security policy is in force, but another host name, gateway, workload or port serves the same requests without "
+    "one of its kind. In a running mesh, this is an error for a policy that decides about access.",
+    "Widen the scope or the selector, or close the port. If the difference is intended, suppress the finding with an annotation.",
 )
 OPEN_TO_EVERYONE: Final = Code(
     "MD0263",
@@ -93,9 +96,11 @@ PROTECTION_CODES: Final = (
 )
 SELECTOR_CODES: Final = (NO_WORKLOADS.code, SELECTS_NOTHING.code)
 """The analyzers' codes for the same problem as ``PROTECTS_NO_WORKLOAD``."""
+BYPASS_CODES: Final = (REWRITE_BYPASSES.code, NEEDS_HTTP.code, UNPROTECTED_WAY.code)
+"""With these, meshd knows a request that reaches what a policy protects without passing it."""
 
 _CAUSES: Final = {
-    PROTECTS_NO_WORKLOAD.code: (*SELECTOR_CODES, ROOT_SELECTOR.code),
+    PROTECTS_NO_WORKLOAD.code: (PROTECTS_NO_WORKLOAD.code, *SELECTOR_CODES, ROOT_SELECTOR.code),
     COVERS_NO_TRAFFIC.code: (SERVICE_PORT.code, OVERRIDDEN.code, ROOT_SELECTOR.code),
     PATCH_WITHOUT_EFFECT.code: (SELECTS_NOTHING.code,),
     NEEDS_HTTP.code: (AUTHORIZER_NOT_CALLED.code,),

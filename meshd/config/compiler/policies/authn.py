@@ -9,7 +9,7 @@ and ``pilot/pkg/security/authz/model/generator.go``.
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from operator import itemgetter
 from typing import Any, Final
 
@@ -20,6 +20,7 @@ from meshd.config.kinds import security as api
 from meshd.config.kinds.fields import Map
 from meshd.config.kinds.security import MutualTLSMode, PeerAuthentication
 from meshd.config.model.discovery.workloads import selects
+from meshd.config.model.proxy import SERVICE_LABEL
 from meshd.config.model.resource import NamedResource, selector_labels
 from meshd.config.model.settings import ROOT_NAMESPACE
 from meshd.protocol.messages.docker import ALL_PERMISSIVE, BEHIND_PASSWORD, PERMISSIVE_PORTS, permissive_ports
@@ -114,6 +115,7 @@ def effective_mtls_mode(
     port: int,
     *,
     has_upstream: bool = False,
+    gateway_only_ports: Container[tuple[str, str, int]] = (),
 ) -> EffectiveMtlsMode:
     """The mode of a workload's port, and the policy that sets it.
 
@@ -123,11 +125,12 @@ def effective_mtls_mode(
         labels: The labels of the workload.
         port: The application's port.
         has_upstream: Whether a sidecar with ``--upstream`` forwards this port. Its default is only for its own machine.
+        gateway_only_ports: Those of the mesh.
 
     The oldest policy of each scope counts: that of the mesh, that of the namespace, and that of the workload (with a
     matching selector). UNSET inherits the mode of the scope above, and the default is PERMISSIVE.
-    A container's label for its published ports replaces STRICT, and a password restricts PERMISSIVE, unless the policy
-    names the port.
+    A container's label for its published ports replaces STRICT, and a gateway's protection restricts PERMISSIVE,
+    unless the policy names the port.
     """
     mode = EffectiveMtlsMode()
     of_root = (each for each in policies if each.namespace != namespace)
@@ -142,7 +145,8 @@ def effective_mtls_mode(
             return EffectiveMtlsMode(port_mtls.mode, workload, f'spec.portLevelMtls["{port}"].mode')
     if mode.mode is MutualTLSMode.STRICT and (ALL_PERMISSIVE in labels or port in permissive_ports(labels)):
         mode = EffectiveMtlsMode(path=PERMISSIVE_PORTS)
-    if mode.mode is MutualTLSMode.PERMISSIVE and BEHIND_PASSWORD in labels:
+    is_gateway_only = not has_upstream and (namespace, dict(labels).get(SERVICE_LABEL), port) in gateway_only_ports
+    if mode.mode is MutualTLSMode.PERMISSIVE and (BEHIND_PASSWORD in labels or is_gateway_only):
         return EffectiveMtlsMode(local_only=LocalOnly.PASSWORD)
     if has_upstream and not mode.path:
         return EffectiveMtlsMode(local_only=LocalOnly.UPSTREAM)

@@ -154,7 +154,7 @@ class Objects:
     _changed: set[tuple[Family, str]] = attrs.field(factory=set, init=False)
     _published: SortedMap[tuple[Family, str], ObjectVersion] = attrs.field(factory=SortedMap, init=False)
     _texts: SortedMap[str, tuple[str, bytes]] = attrs.field(factory=SortedMap, init=False)
-    _hold: RouteHold = attrs.field(factory=RouteHold, init=False)
+    route_hold: RouteHold = attrs.field(factory=RouteHold, init=False)
     _is_holding: bool = attrs.field(default=False, init=False)
     _unread_policies: dict[Family, str] = attrs.field(factory=dict, init=False)
     """The addresses of the types of policies whose changes do not arrive."""
@@ -191,7 +191,7 @@ class Objects:
     ) -> SourceSet:
         """Store the user-written content if it has changed. Most changes affect only endpoints."""
         source_set = attrs.evolve(source_set, uncertain=tuple(sorted(self._unread_policies.values())))
-        source_set = self._hold.apply(source_set, partial(last_good.recall_entries, loader=self._loader))
+        source_set = self.route_hold.apply(source_set, partial(last_good.recall_entries, loader=self._loader))
         was_holding, self._is_holding = self._is_holding, source_set.as_written is not None
         texts = {
             location: (each.digest, each.written) if each and each.digest else None

@@ -204,18 +204,22 @@ def find_notes(
 
 def find_password_problems(
     container: Container, workload: ContainerWorkload, policies: Policies, workloads: Iterable[ContainerWorkload]
-) -> Iterator[str]:
+) -> Iterator[ContainerProblem]:
     """Only the gateway checks a password, so the sidecars of the containers that it covers refuse other machines."""
     if container.published and any(each.protects(workload) for each in workloads):
         # The gateway calls only the first port. Others may be public on purpose, such as SSH.
         for port, _ in workload.with_listening(container.published)[:1]:
             if port in container.published and not (policies.requires_mtls(port) or policies.is_local_only(port)):
                 text = f"its published port {port} bypasses the gateway and {containers.PASSWORD}"
-                yield f"{text}: remove the port, or publish it only on 127.0.0.1"
+                yield ContainerProblem(f"{text}: remove the port, or publish it only on 127.0.0.1", is_error=True)
     captured = _captured_ports(container, workload)
     if ports := [str(port) for port in container.published if port in captured and policies.is_local_only(port)]:
-        text = f"its published port {first_names(ports)} refuses other machines, because of {containers.PASSWORD}"
-        yield f"{text}: remove the port, publish it only on 127.0.0.1, or set it to PERMISSIVE in portLevelMtls"
+        text = (
+            f"its published port {first_names(ports)} refuses other machines, because a gateway protects the container"
+        )
+        hint = "remove the port, publish it only on 127.0.0.1, or, if the gateway does not use it, "
+        hint += "set it to PERMISSIVE in portLevelMtls"
+        yield ContainerProblem(f"{text}: {hint}")
 
 
 def _captured_ports(container: Container, workload: ContainerWorkload) -> list[int]:

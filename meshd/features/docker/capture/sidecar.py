@@ -172,7 +172,7 @@ class CapturedContainer:
             yield wrong
         for text in problems.find_refused_visitors(container, workload, self.policies):
             yield ContainerProblem(text, is_error=True)
-        yield from map(ContainerProblem, problems.find_password_problems(container, workload, self.policies, workloads))
+        yield from problems.find_password_problems(container, workload, self.policies, workloads)
         yield from map(ContainerProblem, problems.find_port_problems(container, workload))
         if self._status.has_dropped_udp:
             yield ContainerProblem(

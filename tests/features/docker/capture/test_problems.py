@@ -234,4 +234,6 @@ def test_a_published_port_bypasses_a_password(site, published, policies, expecte
     sidecars = make_plan(state).sidecars
     assert BEHIND_PASSWORD in sidecars["old"].labels
     assert (BEHIND_PASSWORD in sidecars["web"].labels) is (site == "a.test")
-    assert says(problems.find_password_problems(web, sidecars["web"], policies, sidecars.values()), expected)
+    found = list(problems.find_password_problems(web, sidecars["web"], policies, sidecars.values()))
+    assert says((problem.text for problem in found), expected)
+    assert any(problem.is_error for problem in found) is ("bypasses" in expected)
