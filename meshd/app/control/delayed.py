@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -12,6 +12,7 @@ import trio
 from meshd.analysis.analyzers.delayed import DelayedAnalysis, FindingAges, without_repetitions
 from meshd.analysis.analyzers.meshd.protections import without_explained
 from meshd.app.control.changes import BackgroundAnalysis
+from meshd.app.control.placement import MisplacedProtections
 from meshd.app.control.protections import ProtectionFindings
 from meshd.app.findings import FindingLog
 from meshd.config.model.findings import Finding
@@ -38,8 +39,7 @@ class DelayedFindings:
     _background: BackgroundAnalysis
     _work: Work
     _protections: ProtectionFindings
-    misplaced: Callable[[], tuple[Finding, ...]] = attrs.field(default=tuple, init=False)
-    """``MisplacedProtections.findings``."""
+    _misplaced: MisplacedProtections
     _lasting: tuple[Finding, ...] = attrs.field(default=(), init=False)
     _present: tuple[Finding, ...] = attrs.field(default=(), init=False)
     _ages: FindingAges = attrs.field(factory=FindingAges, init=False)
@@ -51,7 +51,7 @@ class DelayedFindings:
     @property
     def findings(self) -> tuple[Finding, ...]:
         """Those that say something new."""
-        others, misplaced = self._background.findings, self.misplaced()
+        others, misplaced = self._background.findings, self._misplaced.findings()
         of_protections = (*misplaced, *without_explained(self._protections.findings, (*others, *misplaced)))
         return (*of_protections, *without_repetitions(self._lasting, (*others, *of_protections)))
 

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 
 from meshd.analysis.protections.placement import find_misplaced, misplaced_finding
+from meshd.app.control.changes import BackgroundAnalysis
 from meshd.config.documents.hold import Misplaced, RouteHold, hold_of
 from meshd.config.documents.source import Hold
 from meshd.config.model.findings import Finding
@@ -14,26 +15,24 @@ from meshd.control.registry.proxies import Nodes
 
 
 class MisplacedProtections:
-    """Connects itself to the store's ``route_hold`` and to the published hosts. ``documents``: those in force."""
+    """Connects itself to the store's ``route_hold`` and to the published hosts."""
 
-    def __init__(
-        self, documents: Callable[[], Sequence[Document]], nodes: Nodes, route_hold: RouteHold, started_at: float
-    ) -> None:
-        self._documents = documents
+    def __init__(self, analysis: BackgroundAnalysis, nodes: Nodes, route_hold: RouteHold, started_at: float) -> None:
+        self._analysis = analysis
         self._nodes = nodes
         self._route_hold = route_hold
         self._started_at = started_at
         self._searched: tuple[Sequence[Document], frozenset[ProxyAttributes]] = (), frozenset()
         self._misplaced: Sequence[Misplaced] = ()
-        route_hold.find_misplaced = self._find_in_store
-        nodes.sites.find_hold = self._hold_for_hosts
+        route_hold.searches.append(self._find_in_store)
+        nodes.sites.hold_sources.append(self._hold_for_hosts)
 
     def findings(self) -> tuple[Finding, ...]:
         """The errors for the resources in force."""
         return tuple(map(misplaced_finding, self._find_in_force()))
 
     def _find_in_force(self) -> Sequence[Misplaced]:
-        documents, proxies = self._documents(), self._proxies()
+        documents, proxies = self._analysis.merged.documents, self._proxies()
         if documents is not self._searched[0] or proxies != self._searched[1]:
             self._misplaced = find_misplaced(documents, documents, proxies)
             self._searched = documents, proxies
@@ -41,7 +40,7 @@ class MisplacedProtections:
 
     def _find_in_store(self, stored: Sequence[Document]) -> Sequence[Misplaced]:
         """The thread that reads the store calls it."""
-        return find_misplaced(stored, (*stored, *self._documents()), self._proxies())
+        return find_misplaced(stored, (*stored, *self._analysis.merged.documents), self._proxies())
 
     def _hold_for_hosts(self, claimed_at: Iterable[float]) -> Hold | None:
         """The first container of a project shows that a protection is misplaced, and brings a host at the same time."""

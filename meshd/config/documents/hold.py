@@ -120,9 +120,9 @@ class _Unreadable:
 class RouteHold:
     """Follows the sets of one store."""
 
-    def __init__(self, find_misplaced: FindMisplaced = lambda _documents: ()) -> None:
-        self.find_misplaced = find_misplaced
-        """Only a control plane knows the workloads of other namespaces."""
+    def __init__(self, searches: Iterable[FindMisplaced] = ()) -> None:
+        self.searches = list(searches)
+        """A later part that knows the running workloads adds its search."""
         self.recalled_since = 0.0
         """``Hold.since`` of the last process, which may have known more workloads than the first set does; or 0."""
         self._misplaced: Sequence[Misplaced] = ()
@@ -174,12 +174,15 @@ class RouteHold:
 
     def _update_misplaced(self, sources: SourceSet, entries: Sequence[Entry]) -> None:
         """The search reads all resources, so it runs only if its result can hold a route back or release one."""
+        if not self.searches:
+            return
         removed, added = difference(self._entries, entries)
         self._entries = entries
         if self.depends_on_workloads or any(
             entry.document and _is_route(entry.document) for entry in (*removed, *added)
         ):
-            self._misplaced = self.find_misplaced([entry.document for entry in sources.entries if entry.document])
+            documents = [entry.document for entry in sources.entries if entry.document]
+            self._misplaced = [found for search in self.searches for found in search(documents)]
         if not self._misplaced:
             self._hosts_since = 0.0
 
