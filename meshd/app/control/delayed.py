@@ -12,6 +12,7 @@ import trio
 from meshd.analysis.analyzers.delayed import DelayedAnalysis, FindingAges, without_repetitions
 from meshd.analysis.analyzers.meshd.protections import without_explained
 from meshd.app.control.changes import BackgroundAnalysis
+from meshd.app.control.placement import MisplacedProtections
 from meshd.app.control.protections import ProtectionFindings
 from meshd.app.findings import FindingLog
 from meshd.config.model.findings import Finding
@@ -38,6 +39,7 @@ class DelayedFindings:
     _background: BackgroundAnalysis
     _work: Work
     _protections: ProtectionFindings
+    _misplaced: MisplacedProtections
     _lasting: tuple[Finding, ...] = attrs.field(default=(), init=False)
     _present: tuple[Finding, ...] = attrs.field(default=(), init=False)
     _ages: FindingAges = attrs.field(factory=FindingAges, init=False)
@@ -49,8 +51,8 @@ class DelayedFindings:
     @property
     def findings(self) -> tuple[Finding, ...]:
         """Those that say something new."""
-        others = self._background.findings
-        of_protections = without_explained(self._protections.findings, others)
+        others, misplaced = self._background.findings, self._misplaced.findings()
+        of_protections = (*misplaced, *without_explained(self._protections.findings, (*others, *misplaced)))
         return (*of_protections, *without_repetitions(self._lasting, (*others, *of_protections)))
 
     async def run(self) -> None:
