@@ -292,7 +292,7 @@ def memory_requests(found) -> dict[str, str]:
 
 def test_the_memory_requests_are_those_of_the_sizing_table() -> None:
     table = (DOCS / "reference/performance.md").read_text().partition("## Sizing")[2].partition("\n## ")[0]
-    sizes = re.findall(r"^\| ([a-z ]+) \| (\d+) MB", table, re.MULTILINE)
+    sizes = re.findall(r"^\| (?!each )([a-z ]+) \| (\d+) MB", table, re.MULTILINE)
     assert memory_requests(rendered()) == {name: f"{size}Mi" for name, size in sizes}
 
 
