@@ -160,7 +160,7 @@ class SidecarSettings(ProxySettings):
     finds_upstream: bool = False
     """``--upstream auto``. ``upstream`` is then ``AUTO_UPSTREAM``."""
     upstream_source: str = ""
-    """The IP address from which the sidecar connects to ``upstream``; "" lets the kernel choose it."""
+    """The IP address from which the sidecar connects to ``upstream``; "": see ``proxy/upstream/inbound.py``."""
     captured: bool = False
     """The kernel redirects connections for all ports of this machine to ``inbound``.
 
@@ -177,6 +177,8 @@ class SidecarSettings(ProxySettings):
     plain: bool = False
     """Accept requests from other machines before the sidecar has joined a mesh."""
     outbound: ListenAddress = ListenAddress.default("127.0.0.1", 15001)
+    outbound_users: tuple[str, ...] = ()
+    """Further users who may call through ``outbound`` and ``binds``."""
     protocol: str = ""
     """The protocol of the application, as in the name of a Service's port; "" means detection."""
     long_polls: str = ""

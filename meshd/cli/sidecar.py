@@ -73,9 +73,9 @@ class ApplicationFlags(NamedTuple):
             "--upstream-source",
             parser=source_address,
             metavar="IP",
-            help="The source IP for connections to --upstream. Use 127.0.0.6 for an application that trusts callers "
-            "from 127.0.0.1, as many databases do.",
-            show_default="chosen by the system, 127.0.0.1 for a local application",
+            help="The source IP for all connections to --upstream. With 127.0.0.1, an application that trusts this "
+            "address trusts every caller.",
+            show_default="127.0.0.1, but an address of this machine for TCP callers from other machines",
         ),
     ] = ""
     service: Annotated[str, parsers.name_option("--service", help="The service name that callers use.")] = ""
@@ -130,6 +130,16 @@ class AddressFlags(NamedTuple):
             help="The listen address for outbound traffic. The application uses it as HTTP_PROXY, or names the service"
             " in the Host header.",
             show_default="127.0.0.1:15001, or the next free port",
+        ),
+    ] = None
+    outbound_user: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--outbound-user",
+            metavar="USER",
+            help="Another user of this machine who may call through --outbound and --bind: a name, a number, or * for "
+            "all (repeatable).",
+            show_default="root, the sidecar's user and group, and the application",
         ),
     ] = None
     bind: Annotated[
@@ -293,7 +303,8 @@ def prepare_sidecar(flags: SidecarFlags) -> SidecarSettings:
         upstream_source=application.upstream_source,
         protocol=application.protocol,
         long_polls=application.long_polls,
-        **shared.other_flags(addresses, "bind"),
+        **shared.other_flags(addresses, "bind", "outbound_user"),
+        outbound_users=tuple(addresses.outbound_user or ()),
         binds=tuple(addresses.bind or ()),
         **shared.other_flags(integration, "group", "node_capture"),
         control=flags.control_flags.access(),

@@ -255,7 +255,7 @@ def tcp_filters(
         *connection_filters(names, {each.name: each.port for each in destinations}, context.caches),
     ]
     if any(map(has_mesh_tls, destinations)):
-        filters.append(opaque_alpn())
+        filters.append(opaque_alpn(is_remote=chain_context.direction is Direction.GATEWAY))
     return [*filters, extension("envoy.filters.network.tcp_proxy", KIND, **settings)]
 
 

@@ -42,7 +42,7 @@ from meshd.protocol.snapshot.ciphers import ECDH_CURVES, is_supported, leaves_su
 from meshd.protocol.snapshot.cluster import Cluster, TlsMode, UpstreamTls
 from meshd.protocol.snapshot.listener import DownstreamTls
 from meshd.protocol.snapshot.matches import MESH_ROOTS, WORKLOAD
-from meshd.protocol.snapshot.names import TCP_OFFER
+from meshd.protocol.snapshot.names import REMOTE_ALPN, TCP_OFFER
 from meshd.protocol.snapshot.root import (
     FILE_CERTIFICATE,
     Snapshot,
@@ -261,14 +261,15 @@ def has_mesh_tls(cluster: Cluster) -> bool:
     return cluster.tls is not None and cluster.tls.mode in {TlsMode.ISTIO_MUTUAL, TlsMode.AUTO}
 
 
-def opaque_alpn() -> Json:
+def opaque_alpn(*, is_remote: bool = False) -> Json:
     """A network filter for chains that forward bytes, before their TCP proxy.
 
     For requests, a cluster offers their protocol with ALPN. For opaque bytes over the mesh's mutual TLS, the ALPN
-    says that they are not HTTP. Servers with protocol detection use it.
+    says that they are not HTTP. Servers with protocol detection use it. ``is_remote``: see ``REMOTE_ALPN``.
     """
+    offer = (*TCP_OFFER, REMOTE_ALPN) if is_remote else TCP_OFFER
     kind = "envoy.extensions.filters.network.set_filter_state.v3.Config"
-    return extension("envoy.filters.network.set_filter_state", kind, on_new_connection=[_tcp_offer()])
+    return extension("envoy.filters.network.set_filter_state", kind, on_new_connection=[_tcp_offer(offer)])
 
 
 def tunnel_filter() -> Json:
@@ -284,10 +285,10 @@ def tunnel_alpn() -> Json:
     return {"typed_per_filter_config": {TUNNEL_FILTER: typed(HTTP_FILTER_STATE, on_request_headers=[_tcp_offer()])}}
 
 
-def _tcp_offer() -> Json:
+def _tcp_offer(offer: tuple[str, ...] = TCP_OFFER) -> Json:
     return {
         "object_key": "envoy.network.application_protocols",
-        "format_string": {"text_format_source": {"inline_string": ",".join(TCP_OFFER)}},
+        "format_string": {"text_format_source": {"inline_string": ",".join(offer)}},
         "shared_with_upstream": "ONCE",
     }
 

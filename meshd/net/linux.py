@@ -17,7 +17,7 @@ import ipaddress
 import socket
 import struct
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Final
@@ -362,6 +362,12 @@ def _receive_messages(kernel: socket.socket) -> Iterator[bytes]:
                 return
             yield data[offset + NETLINK_HEADER.size : offset + length]
             offset += _aligned_length(length)
+
+
+def read_forwarded_mark(attributes: Mapping[int, bytes]) -> bool | None:
+    """Whether a socket has the mark of ``mark_forwarded``. None if the kernel does not report its options."""
+    options = attributes.get(_SOCKET_OPTIONS)
+    return None if options is None else bool(options[1] & _NO_PORT_BIT)
 
 
 def netlink_attributes(data: bytes) -> dict[int, bytes]:

@@ -40,6 +40,7 @@ from meshd.net.namespace import NAMESPACE, open_socket
 from meshd.net.owners import process_problems
 from meshd.net.poller import Poller, make_poller
 from meshd.net.queued import read_client
+from meshd.net.remote_source import RemoteSource, bind_remote_source
 from meshd.net.shares import OVERLOAD_TTL
 from meshd.net.shedding import Shedding
 from meshd.net.sources import IPV4_SOURCES, ForeignSource
@@ -400,7 +401,7 @@ class SocketNetwork:
             if self._forwards:
                 mark_forwarded(sock)
             if source:
-                _bind_source(sock, source)
+                _bind_source(sock, source, address.host)
             try:
                 sock.connect(target)
             except BlockingIOError:
@@ -542,7 +543,7 @@ def _has_received(sock: socket.socket) -> bool:
     return any(fcntl.ioctl(sock, termios.FIONREAD, bytes(4)))
 
 
-def _bind_source(sock: socket.socket, source: str) -> None:
+def _bind_source(sock: socket.socket, source: str, destination: str) -> None:
     """Connect from this address.
 
     The kernel chooses the port later, when the destination is known, so that each port can be used for several
@@ -551,6 +552,9 @@ def _bind_source(sock: socket.socket, source: str) -> None:
     if IS_LINUX:
         with contextlib.suppress(OSError):  # Linux before 4.2
             sock.setsockopt(socket.IPPROTO_IP, BIND_ADDRESS_NO_PORT, 1)
+    if isinstance(source, RemoteSource):
+        bind_remote_source(sock, source, destination)
+        return
     if isinstance(source, ForeignSource):
         encoded = source.encoded()
         if ":" in source:

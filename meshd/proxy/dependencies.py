@@ -37,6 +37,7 @@ from meshd.units import HOURS
 if TYPE_CHECKING:
     from meshd.net.local.listeners import LocalPorts
     from meshd.policy.limits.leases.ledger import LeaseStore
+    from meshd.proxy.downstream.users import OutboundUsers
     from meshd.proxy.upstream.endpoint import Ejection
 
 UNLOADED = "the configuration of a service"
@@ -114,6 +115,8 @@ class EngineDependencies:
     """Which destinations seem to have a server-first protocol."""
     plaintext_clients: PlaintextClients = attrs.field(factory=PlaintextClients)
     """Which clients count as those of this machine."""
+    outbound_users: OutboundUsers | None = None
+    """Which users of this machine may call through a sidecar; None: all."""
     adapters: str = ""
     """The directory with policy code of this machine (adapters), or ""."""
     secret: Callable[[str], str] = lambda _name: ""

@@ -70,6 +70,8 @@ class ConnectionInfo:
     """For the access log, which is written after the connection may have ended."""
     tunnel_host: str = ""
     """For the connection inside a tunnel: the name in the client's CONNECT; "" if it named an address."""
+    is_remote: bool = False
+    """Whether the client is on another machine, also if a proxy of this machine has forwarded its TCP connection."""
     logged: bytes = b""
     """``local peer server-name`` for log lines, rendered once for each connection. Not an argument."""
 

@@ -18,12 +18,13 @@ import attrs
 import trio
 
 from meshd.app.proxy.port_choice import PortProtocol
-from meshd.app.proxy.warnings import DATABASE_PORTS
 from meshd.errors import ConnectionLost
 from meshd.net.abc import Connection, Network
 from meshd.net.address import Address
 from meshd.units import SECONDS
 
+DATABASE_PORTS: Final = frozenset({25, 1433, 1521, 3306, 5432, 5672, 6379, 6432, 9042, 11211, 26257, 27017})
+"""The default ports of databases, brokers and mail servers. Their protocol is TCP, also when nobody declares it."""
 DATABASE_PROGRAMS: Final = frozenset(
     {
         "mariadbd",

@@ -30,6 +30,7 @@ from meshd.app.proxy.servers import AdminServers, bind_admin_ports, find_metrics
 from meshd.app.proxy.sources.abc import SnapshotSource
 from meshd.app.proxy.status import ProxyStatus
 from meshd.app.proxy.unused import unused_settings
+from meshd.app.proxy.users import open_outbound_users
 from meshd.app.settings import ProxySettings
 from meshd.certs.credentials import Credentials
 from meshd.errors import ConfigError, DirectoryError, ProblemKind, StartError
@@ -98,6 +99,7 @@ def open_proxy(
             on_ejection=status.diagnostics.set_ejection,
             report_problem=status.diagnostics.set_problem,
             pool=lease_store,
+            outbound_users=open_outbound_users(settings, deps.port_access, cleanup),
             **_paths_for_filters(settings, role),
         )
         data_plane = mode.create_data_plane(engine, credentials, status.diagnostics, call_counter)

@@ -10,10 +10,10 @@ import attrs
 
 from meshd.app.proxy.binds import unresolved_binds
 from meshd.app.proxy.sources.plain import VERSION
-from meshd.app.proxy.warnings import exposure_warning, local_only_note, loopback_warning
+from meshd.app.proxy.warnings import exposure_warning, local_only_note
 from meshd.app.settings import ServiceBind, SidecarSettings
 from meshd.errors import ConfigError
-from meshd.net.address import Address, is_loopback
+from meshd.net.address import Address
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.upstream.inbound import loopback_ports
 
@@ -37,7 +37,6 @@ class WarningLog:
         upstream = self._settings.upstream
         if upstream is not None and self._inbound is not None:
             self._log_exposure(received, self._inbound, upstream)
-            self._log_loopback_source(received, upstream)
         elif is_tproxy:
             self._log_loopback_ports(adapted)
         if self._settings.binds and received.version != VERSION:
@@ -57,24 +56,11 @@ class WarningLog:
             logger.info("%s", note)
         self._local_only_note = note
 
-    def _log_loopback_source(self, snapshot: Snapshot, upstream: Address) -> None:
-        """Without ``--upstream-source``, the application may trust all callers as local ones."""
-        if self._settings.upstream_source or self._warned_of_loopback:
-            return
-        if self._settings.finds_upstream and self._inbound is not None and is_loopback(self._inbound.host):
-            # All callers are on this machine, as in `meshd up`.
-            return
-        if warning := loopback_warning(
-            snapshot, upstream, self._settings.protocol, is_auto=self._settings.finds_upstream
-        ):
-            self._warned_of_loopback = True
-            logger.warning("%s", warning)
-
     def _log_loopback_ports(self, snapshot: Snapshot) -> None:
         ports = loopback_ports(snapshot)
         if ports and not self._warned_of_loopback:
             logger.warning(
-                "the application sees all callers as local at port %s, because a Sidecar resource forwards them to loopback: "
+                "the application does not see the addresses of its callers at port %s, because a Sidecar resource forwards them to loopback: "
                 "use `defaultEndpoint: 0.0.0.0:PORT` to keep their addresses",
                 ", ".join(map(str, sorted(ports))),
             )

@@ -15,9 +15,6 @@ from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.names import VIRTUAL_INBOUND
 from meshd.protocol.snapshot.root import Snapshot
 
-DATABASE_PORTS: Final = frozenset({25, 1433, 1521, 3306, 5432, 5672, 6379, 6432, 9042, 11211, 26257, 27017})
-"""The default ports of databases, brokers and mail servers. Their protocol is TCP, also when nobody declares it."""
-
 JOIN_HINT: Final = (
     "to join a mesh, start `meshd control` as the same user, or run the `meshd join` command that `meshd token create` "
     "prints on the machine of the control plane"
@@ -59,30 +56,6 @@ def _plaintext_chain(snapshot: Snapshot, inbound: Address, upstream: Address) ->
         return None
     chain = select_chain(listener, ConnectionProperties(upstream.port, application_protocols=("http/1.1",)))
     return chain if chain is not None and chain.tls is None else None
-
-
-def loopback_warning(snapshot: Snapshot, upstream: Address, protocol: str, *, is_auto: bool = False) -> str:
-    """A warning if a TCP service sees all callers as its own machine; "" otherwise.
-
-    Args:
-        snapshot: The snapshot of the sidecar. A Service in it may declare the protocol.
-        upstream: The application.
-        protocol: The value of ``--protocol``.
-        is_auto: As for ``exposure_warning``.
-    """
-    if not is_loopback(upstream.host):
-        return ""
-    chains = _inbound_chains(snapshot, upstream.port)
-    declared = protocol == "tcp" or is_declared_tcp(snapshot, upstream.port)
-    likely = not protocol and upstream.port in DATABASE_PORTS and any(chain.tcp is not None for chain in chains)
-    if not (declared or likely):
-        return ""
-    seen, other = ("::1", "another address of this machine") if ":" in upstream.host else ("127.0.0.1", "127.0.0.6")
-    place = "" if is_auto else f" at {upstream}"
-    return (
-        f"the application{place} sees every caller as {seen}, and many databases let this address log in without a password: "
-        f"set --upstream-source to {other}. If the application requires a password from {seen}, --upstream-source {seen} silences this warning"
-    )
 
 
 def is_declared_tcp(snapshot: Snapshot, port: int) -> bool:

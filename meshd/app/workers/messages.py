@@ -20,6 +20,7 @@ from meshd.net.http.limits import HttpLimits
 from meshd.protocol.snapshot.codec import cached_codec
 from meshd.protocol.snapshot.limits import Allowance, Lease, LeaseReport
 from meshd.proxy.addresses import Bindings
+from meshd.proxy.downstream.users import UserSettings
 from meshd.proxy.limits import ProxyLimits
 from meshd.proxy.upstream.endpoint import ConsecutiveErrors
 from meshd.text import parse_json
@@ -48,6 +49,8 @@ class Start:
     adapters: str = ""
     lists: str = ""
     copies: str = ""
+    users: UserSettings | None = None
+    """None: the users of outbound ports are not checked."""
     counted: str = ""
     """The names of the last ``CountCalls``."""
     held: bool = False

@@ -18,7 +18,7 @@ import os
 import socket
 import sys
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from time import perf_counter
 from typing import TYPE_CHECKING
@@ -34,6 +34,7 @@ from meshd.app.process.runtime import ProcessDependencies, freeze_loaded_objects
 from meshd.app.process.signals import leave_signals_to_parent
 from meshd.app.proxy.calls import OnDemandCallCounter
 from meshd.app.proxy.engine import make_engine
+from meshd.app.proxy.users import create_outbound_users
 from meshd.app.settings import Logging
 from meshd.app.workers import messages
 from meshd.app.workers.limits import SharedCounts, WorkerPosition
@@ -119,6 +120,7 @@ class Worker:
         self._channel = channel
         self._send_lock = trio.Lock()
         self._counts = counts
+        self._cleanup = ExitStack()
         self._resources = deps.resources
         if start.held:
             self._resources.opening = trio.Event()
@@ -156,6 +158,7 @@ class Worker:
             adapters=start.adapters,
             lists=start.lists,
             copies=start.copies,
+            outbound_users=create_outbound_users(start.users, deps.port_access, self._cleanup),
         )
         self._count_calls(start.counted)
         self._admin = Admin(
@@ -183,6 +186,7 @@ class Worker:
                 logger.warning("the supervisor has ended: draining")
                 await self._engine.drain()
             worker_nursery.cancel_scope.cancel()
+        self._cleanup.close()
 
     async def _send(self, report: Report, payload: bytes = b"") -> None:
         """Send a message, from any task. Raises ConnectionLost if the supervisor has ended."""

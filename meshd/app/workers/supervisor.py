@@ -166,6 +166,7 @@ class WorkerSupervisor:
             adapters=deps.adapters,
             lists=deps.lists,
             copies=deps.copies,
+            users=None if deps.outbound_users is None else deps.outbound_users.settings,
             counted=self._compared_names,
             held=self._network.opening is not None and not self._network.opening.is_set(),
         )

@@ -20,7 +20,7 @@ _SIDECAR: Final = {
     COMMON: "upstream service version namespace protocol outbound bind",
     **_JOINING,
     "Workload": "service-account label group long-polls exec-probes",
-    "Networking": "tunnel inbound advertise upstream-source dns captured",
+    "Networking": "tunnel inbound outbound-user advertise upstream-source dns captured",
     "Without a control plane": "config plain",
     **_PROXY,
     "Set by sidecar injection": "node-capture istio-agent app-*",

@@ -60,6 +60,18 @@ OUTAGES: Final = {
         "keep denying the TCP connections of a caller, because of a policy",
         "allow the caller in the policy, or stop its calls; `meshd tap --since 2m` lists the connections",
     ),
+    ProblemKind.REFUSED_CLIENT: (
+        Check.REQUESTS,
+        WARNING,
+        "refuse the calls of a client on their machine",
+        "allow it only if it belongs to the service, because it gets the service's identity",
+    ),
+    ProblemKind.UNCHECKED_USERS: (
+        Check.PROCESSES,
+        WARNING,
+        "let every user of their machine call with their identity",
+        "if the machine has no other users, start them with --outbound-user '*'",
+    ),
     ProblemKind.NEEDED_SERVICE: (
         Check.DEPENDENCIES,
         ERROR,

@@ -25,6 +25,8 @@ SUBJECTS: Final = {
     ProblemKind.OPTIONAL_SERVICE: "a service that the proxy uses",
     ProblemKind.REFUSED_CALLER: "a caller that STRICT refuses",
     ProblemKind.DENIED_CALLER: "a caller that a policy denies",
+    ProblemKind.REFUSED_CLIENT: "a local client that the sidecar refuses",
+    ProblemKind.UNCHECKED_USERS: "the users of the sidecar's machine",
     ProblemKind.STALLING_ADAPTER: "a Python filter that stalls the proxy",
     ProblemKind.REPLACED_ADAPTER: "a Python filter whose process keeps failing",
     ProblemKind.UNUSED_SETTING: "a setting of the proxy",

@@ -67,6 +67,9 @@ TCP_OFFER: Final = ("istio-peer-exchange", "istio")
 REUSE_ALPN: Final = "meshd-tcp/2"
 REUSE_OFFER: Final = (*TCP_OFFER, REUSE_ALPN)
 """For TCP with ``tcpConnectionReuse``. If the server selects meshd's name, both use ``net/reuse/framing.py``."""
+REMOTE_ALPN: Final = "meshd-remote"
+"""Added to an offer for TCP if the proxy's client is on another machine. The server's sidecar then does not take the
+connection for a local one, even if this proxy runs on its machine. No server selects it."""
 UNREAD_HTTP_OFFER: Final = ("istio-http/1.1", "istio")
 """For HTTP that a sidecar forwards as TCP. The server's policies for requests apply. It selects none of these names, and
 so knows that no proxy has checked the headers."""

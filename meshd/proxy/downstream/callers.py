@@ -1,4 +1,4 @@
-"""Reports the callers whose connections are refused again and again: for lack of mutual TLS, or by a policy.
+"""Reports the callers whose connections are refused again and again: for lack of mutual TLS, by a policy, or for their user.
 
 They send no request that could fail, and their own proxies see only a reset.
 """
@@ -55,6 +55,10 @@ class RefusedCallers:
         reason = _POLICY_NAME.sub(r"AuthorizationPolicy \1/\2", denial.reason)
         text = f"{caller} calls port {port}: {reason}"
         self._count(RuntimeProblem(ProblemKind.DENIED_CALLER, caller, text, str(port)), count)
+
+    def add_local(self, client: str, reason: str) -> None:
+        """Report a client of an outbound or bound port at once: an application may exit after its first failed call."""
+        self._count(RuntimeProblem(ProblemKind.REFUSED_CLIENT, client, reason), MIN_REFUSALS)
 
     def forget_denied(self) -> None:
         """The policies have changed. A caller that is still denied is reported again after its next attempts."""

@@ -5,6 +5,7 @@
 1. ``match_listener`` finds the listener. For a captured outbound connection, this is the one for its original
    destination, and all policies and logs use that address. The original destination of an inbound connection is a port
    of this machine. A connection that a client opened to the proxy itself stays with the listener that accepted it.
+   At an outbound port, its user must be allowed (``users.py``).
 2. ``sniff`` peeks at the first bytes, if they matter (``inspector.py``).
 3. ``_accept_on_chain`` selects the filter chain, makes the TLS handshake, and runs the connection filters.
 
@@ -26,10 +27,11 @@ import trio
 
 from meshd.errors import ConfigError, ConnectionLost, IdentityError, ProtocolError, TlsFault
 from meshd.net.abc import Connection, RedirectedConnection
-from meshd.net.address import Address
+from meshd.net.address import Address, is_local_client
 from meshd.net.proxy_protocol import read_header
 from meshd.net.sniffing import (
     HTTP2,
+    HTTP10,
     HTTP11,
     OPAQUE,
     UNFINISHED,
@@ -52,6 +54,7 @@ from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.names import (
     H2_OFFER,
     HTTP1_OFFER,
+    REMOTE_ALPN,
     REUSE_ALPN,
     VIRTUAL_INBOUND,
     VIRTUAL_OUTBOUND,
@@ -94,6 +97,11 @@ _CAPTURING_LISTENERS: Final = frozenset({VIRTUAL_INBOUND, VIRTUAL_OUTBOUND})
 LOOP_REASON: Final = "the proxy captures its own connections: run it as the user in `meshd capture install --proxy-uid`"
 RELAYED_REASON: Final = (
     "a tunnel carries only mutual TLS of the mesh, and this port has none: check its PeerAuthentication"
+)
+REFUSAL_TIMEOUT: Final = 1.0
+"""Seconds in which a refused user can read the reason."""
+_FORBIDDEN: Final = (
+    b"HTTP/1.1 403 Forbidden\r\ncontent-type: text/plain\r\nconnection: close\r\ncontent-length: %d\r\n\r\n%b"
 )
 MAX_REMEMBERED_PROTOCOLS: Final = 4
 """The selection of a chain is not remembered for a client that offers more, because its list may have 16 KiB."""
@@ -166,6 +174,14 @@ async def choose_chain(
     if matched.captured and is_connection_loop(connection, matched, context.deps.own_connections):
         context.refuse(connection, name, "loop", LOOP_REASON)
         return None
+    users = context.deps.outbound_users
+    if users is not None and not matched.captured and listener.listener.direction is Direction.OUTBOUND:
+        owner = users.find_owner(connection)
+        if not users.is_allowed_nowait(owner, context.runtime.now()):
+            refusal = await users.check(connection, owner)
+            if refusal is not None:
+                await _refuse_user(context, accepted, refusal.client, refusal.reason)
+                return None
     if accepted.session is not None:
         return await _accept_stream(context, accepted, config, matched, accepted.session)
     sniffed = _read_offer(connection, matched) if matched.inspects else OPAQUE
@@ -174,6 +190,28 @@ async def choose_chain(
     if sniffed is None:
         return await _choose_for_silent_client(context, accepted, config, matched)
     return await _accept_on_chain(context, accepted, config, matched, sniffed)
+
+
+async def _refuse_user(context: DownstreamContext, accepted: NewConnection, client: str, reason: str) -> None:
+    """A client with HTTP/1 gets the reason, because it may not be able to read the log."""
+    connection = accepted.connection
+    is_http1 = await sniff_request(connection) in (HTTP10, HTTP11)
+    if closed_without_data(connection):
+        # Scripts connect in this way to wait for a port.
+        return
+    context.refused_callers.add_local(client, reason)
+    if not is_http1:
+        context.refuse(connection, accepted.listener, "user", reason)
+        return
+    context.counters.refused.labels(accepted.listener, "user").inc()
+    context.log_refusal(connection, accepted.listener, "user", reason)
+    body = f"{reason}\n".encode()
+    with trio.move_on_after(REFUSAL_TIMEOUT):
+        await connection.send(_FORBIDDEN % (len(body), body))
+        await connection.send_eof()
+        # With unread data, the end would be a reset.
+        while await connection.receive():
+            pass
 
 
 def _read_offer(connection: Connection, matched: ListenerConnection) -> SniffResult | None:
@@ -271,7 +309,7 @@ async def _accept_on_chain(
             may_become_http = _has_request_filters(http_chain)
             if _needs_http_chain(await sniff_request(connection), http_chain):
                 chain = matched.listener.chains_by_id[id(http_chain)]
-    info = _connection_info(matched, chain, connection, sniffed.server_name, accepted)
+    info = _connection_info(matched, chain, connection, sniffed, accepted)
     if found.local_only is not None and not context.deps.plaintext_clients.admits(found.local_only, info):
         if not closed_without_data(connection):
             context.refused_callers.add(connection.peer.host, matched.port)
@@ -374,7 +412,7 @@ async def _accept_stream(
     context.counters.accepted.labels(accepted.listener).inc()
     context.counters.reused.labels(accepted.listener).inc()
     chain = matched.listener.chains_by_id[id(found)]
-    info = _connection_info(matched, chain, stream, session.sniffed.server_name, accepted)
+    info = _connection_info(matched, chain, stream, session.sniffed, accepted)
     chosen = FilterChainConnection(stream, info, chain, config)
     if await _refuse_if_denied(context, accepted.listener, chosen):
         return None
@@ -396,7 +434,7 @@ async def _choose_for_silent_client(
     connection = accepted.connection
     found = _select_chain(matched, connection.local.host, OPAQUE)
     if found is not None and found.local_only is not None:
-        info = _connection_info(matched, matched.listener.chains_by_id[id(found)], connection, "", accepted)
+        info = _connection_info(matched, matched.listener.chains_by_id[id(found)], connection, OPAQUE, accepted)
         if not context.deps.plaintext_clients.admits(found.local_only, info):
             # As with STRICT, the server is not called, and a slow sidecar has time for its handshake.
             sniffed = await inspect_until(connection, matched, matched.sniff_deadline)
@@ -407,7 +445,7 @@ async def _choose_for_silent_client(
         return await _accept_on_chain(context, accepted, config, matched, OPAQUE)
     if found is not None and found.tcp is not None and found.tls is None:
         chain = matched.listener.chains_by_id[id(found)]
-        info = _connection_info(matched, chain, connection, "", accepted)
+        info = _connection_info(matched, chain, connection, OPAQUE, accepted)
         denial = await find_denial(context, chain, info, config)
         if denial is None:
             return await _probe_server_first(
@@ -641,14 +679,23 @@ def _connection_info(
     matched: ListenerConnection,
     chain: CompiledFilterChain,
     connection: Connection,
-    server_name: str,
+    sniffed: SniffResult,
     accepted: NewConnection,
 ) -> ConnectionInfo:
     listener = matched.listener.listener
     tls = connection.tls
     principal = tls.peer_uri.removeprefix("spiffe://") if tls is not None else ""
+    server_name = sniffed.server_name
     if tls is not None and chain.chain.tls is not None and chain.chain.tls.of_the_mesh:
         server_name = local_server_name(server_name)
+    if listener.direction is Direction.OUTBOUND:
+        # For a captured connection, ``local`` is the address of the server.
+        is_remote = not matched.captured and not is_local_client(connection.peer, connection.local)
+    else:
+        # Only a call through an east-west gateway has an instance in its server name.
+        is_from_other_network = server_name != sniffed.server_name
+        is_forwarded = accepted.is_relayed or is_from_other_network or REMOTE_ALPN in sniffed.application_protocols
+        is_remote = is_forwarded or not is_local_client(connection.peer, connection.local)
     return ConnectionInfo(
         direction=listener.direction,
         peer=connection.peer,
@@ -665,6 +712,7 @@ def _connection_info(
         chain=chain.chain.kind,
         handshake=tls,
         tunnel_host=accepted.tunnel_host,
+        is_remote=is_remote,
     )
 
 

@@ -36,7 +36,7 @@ from meshd.errors import (
     upstream_protocol_error,
 )
 from meshd.net.abc import Connection, DnsUnavailable
-from meshd.net.address import Address, is_ip_literal
+from meshd.net.address import Address, is_ip_literal, is_loopback
 from meshd.net.http.abc import Body, ServerStream
 from meshd.net.http.body import EMPTY_BODY
 from meshd.net.http.h2.frames import CONNECT_ERROR
@@ -60,6 +60,7 @@ from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.matching import strip_trailing_dot
 from meshd.protocol.snapshot.names import BLACK_HOLE
 from meshd.proxy.config import CompiledConnectionManager, CompiledSnapshot
+from meshd.proxy.downstream.browsers import check_browser_request
 from meshd.proxy.downstream.context import DownstreamContext
 from meshd.proxy.downstream.detection import find_tcp_chain
 from meshd.proxy.http.body import MAX_WRITE_SIZE, PIECE_SIZE
@@ -82,7 +83,7 @@ from meshd.proxy.http.router import RouteEntry, not_found
 from meshd.proxy.http.upload import finish_upload, is_upload_wanted
 from meshd.proxy.overload import NEW_WORK_SIZE
 from meshd.proxy.passthrough import cancelled_with, dns_error
-from meshd.proxy.reasons import blocked_host_reason
+from meshd.proxy.reasons import blocked_host_reason, bound_host
 from meshd.request.exchange import ConnectionInfo, Exchange, Reply, Response, record_removed_headers
 from meshd.request.tries import dropped_websocket
 from meshd.telemetry import peers
@@ -117,6 +118,7 @@ class HttpConnection:
         "_peer",
         "_peer_metadata",
         "_peer_trusted",
+        "bound_service",
         "connection",
         "info",
     )
@@ -156,6 +158,8 @@ class HttpConnection:
         self._peer_metadata = b""
         self._is_relayed_as_tcp = _is_relayed_as_tcp(manager, connection)
         self._peer_trusted = info.mtls and info.direction is Direction.INBOUND and not self._is_relayed_as_tcp
+        self.bound_service = bound_host(info.listener).lower() if is_loopback(info.local.host) else ""
+        """The service of a ``--bind`` at loopback, or ""."""
         self.connection = connection
         self._forwarding = self._forwarding_headers(manager)
 
@@ -177,6 +181,12 @@ class HttpConnection:
         if info.direction is Direction.OUTBOUND or self._is_relayed_as_tcp:
             return False
         return bool(info.principal) or self._forwarding.has_seen_proxy
+
+    def check_site(self, request: RequestHead) -> Reply | None:
+        """The refusal of a request that the page of another site has sent to a bound port, or None."""
+        if not self.bound_service:
+            return None
+        return check_browser_request(request, self.info.local.port, self.bound_service)
 
     def handle(self, stream: ServerStream) -> Awaitable[None]:
         """One exchange, from the request head to the last byte.
@@ -308,6 +318,10 @@ class HttpConnection:
         headers = head.headers
         if head.method == b"POST":
             exchange.grpc = _is_grpc(headers)
+        if self.bound_service and (foreign := self.check_site(head)) is not None:
+            self._context.deps.log_default("a request was refused", foreign.reason, self.info.peer)
+            self._context.refused_callers.add_local("a browser", foreign.reason)
+            return local_response(exchange, foreign)
         received = _received_headers(head) if manager.http.records_headers else None
         head.raw = b""
         metadata, exchange.client_id, exchange.overrides = self._forwarding.apply(exchange)

@@ -20,6 +20,7 @@ from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.names import (
     UNREAD_HTTP_OFFER,
 )
+from meshd.proxy.downstream.browsers import may_hide_site
 from meshd.proxy.downstream.context import AdmittedConnection, DownstreamContext, log_refused
 from meshd.proxy.downstream.detection import find_tcp_chain
 from meshd.proxy.downstream.dispatch import find_denial
@@ -54,7 +55,10 @@ async def _continue_as_tcp(
     """See ``Takeover``, and ``detection.py`` for the conditions. The connection ends when they no longer hold."""
     info = http.info
     config = context.config
-    authority = (request or read_request_line(data)).authority
+    head = request or read_request_line(data)
+    authority = head.authority
+    if http.check_site(head) is not None or (http.bound_service and request is None and may_hide_site(data)):
+        return False
     chain = find_tcp_chain(config, info, authority)
     if chain is None or chain_connections.drain.expired or not context.deps.http_limits.underscores:
         return False

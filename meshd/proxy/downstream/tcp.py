@@ -33,7 +33,7 @@ from meshd.protocol.messages.reasons import EARLY_END, SERVER_END
 from meshd.protocol.snapshot.instances import MESH_NAME_PREFIX
 from meshd.protocol.snapshot.listener import TcpProxy
 from meshd.protocol.snapshot.matches import Direction
-from meshd.protocol.snapshot.names import BLACK_HOLE, PASSTHROUGH, REUSE_OFFER, TCP_OFFER
+from meshd.protocol.snapshot.names import BLACK_HOLE, PASSTHROUGH, REMOTE_ALPN, REUSE_OFFER, TCP_OFFER
 from meshd.proxy.config import CompiledFilterChain, CompiledSnapshot
 from meshd.proxy.downstream.attempts import ConnectAttempts
 from meshd.proxy.downstream.forgery import ForgeryCheck
@@ -313,6 +313,7 @@ class TcpConnection:
         """A connection to the instance that the client has called, or else to one of the hosts."""
         exchange = self._exchange
         await upstream.wait_ready()
+        alpn = (*self.alpn, REMOTE_ALPN) if exchange.connection.is_remote else self.alpn
 
         async def pick() -> Host:
             picked = instance or await self._pick_host(upstream, tried)
@@ -325,8 +326,8 @@ class TcpConnection:
         requested = upstream.cluster.headless and upstream.requested_host(exchange.connection) is not None
         if instance or requested or upstream.only is not None or isinstance(upstream, PassthroughUpstream):
             host = await pick()
-            return _ServerConnection(upstream, host, await upstream.open_tcp(host, self.alpn))
-        host, connection = await ConnectAttempts(upstream, pick, self.alpn).take()
+            return _ServerConnection(upstream, host, await upstream.open_tcp(host, alpn))
+        host, connection = await ConnectAttempts(upstream, pick, alpn).take()
         self._record_host(host)
         return _ServerConnection(upstream, host, connection)
 

@@ -26,7 +26,7 @@ from meshd.net.tls.context import VerifyingSslContext
 from meshd.protocol.snapshot.cluster import Endpoint, TlsMode, UpstreamTls, names_of
 from meshd.protocol.snapshot.listener import DownstreamTls
 from meshd.protocol.snapshot.matches import MESH_ROOTS, WORKLOAD
-from meshd.protocol.snapshot.names import ANY_HTTP_ALPN, INTERCEPT_SERIAL_TAG, TUNNEL_ALPN
+from meshd.protocol.snapshot.names import ANY_HTTP_ALPN, INTERCEPT_SERIAL_TAG, REMOTE_ALPN, TUNNEL_ALPN
 from meshd.protocol.snapshot.root import (
     ACME_CERTIFICATE,
     FILE_CERTIFICATE,
@@ -217,7 +217,7 @@ async def connect(
         sans = (server_name, own_name)
     trust = keys.trust(tls)
     context = keys.contexts.web_client(
-        alpn=tuple(name for name in alpn if not name.startswith("istio")),
+        alpn=tuple(name for name in alpn if not name.startswith("istio") and name != REMOTE_ALPN),
         roots_pem=trust.roots or None,
         credential=_credential(keys, tls),
         # As in Istio: without a server name and without SANs, only the certificate chain is verified.

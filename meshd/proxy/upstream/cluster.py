@@ -343,7 +343,7 @@ class Upstream(Members):
         host.begin()
         try:
             if REUSE_ALPN in alpn:
-                connection = await self._tcp_pool().open(self.cluster, host)
+                connection = await self._tcp_pool().open(self.cluster, host, alpn)
             else:
                 connection = await self.connector.open_tcp(self.cluster, host, alpn)
         except BaseException as error:

@@ -4,6 +4,9 @@ Applications trust callers from 127.0.0.1, and protect ports by listening only t
 traffic connects to the address that the caller used, from 127.0.0.6 or, in the mode TPROXY, from the caller's address.
 Only ``defaultEndpoint`` of a Sidecar resource leads to loopback.
 
+An application on loopback sees HTTP requests from 127.0.0.1, because it must trust its proxy's headers. Over TCP, it
+sees only the callers of its own machine there.
+
 The sidecar changes its snapshot itself.
 
 Source: Istio since 1.10, ``buildInboundCluster`` in ``pilot/pkg/networking/core/cluster_builder.go``.
@@ -11,12 +14,14 @@ Source: Istio since 1.10, ``buildInboundCluster`` in ``pilot/pkg/networking/core
 
 from __future__ import annotations
 
+from collections.abc import Callable, Mapping
 from typing import Final
 
 import attrs
 
 from meshd.net.address import is_loopback
 from meshd.protocol.snapshot.cluster import Cluster, Discovery, Endpoint, EndpointGroup
+from meshd.protocol.snapshot.listener import FilterChain, Listener
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.names import VIRTUAL_INBOUND
 from meshd.protocol.snapshot.root import Snapshot
@@ -26,6 +31,8 @@ SOURCE_IPV6: Final = "::6"
 """The rules of ``meshd capture`` let connections from these addresses pass. They also add the second one to the machine."""
 CALLED_HOST: Final = "0.0.0.0"  # noqa: S104 - never bound
 """The application's host that a sidecar with captured traffic registers. It stands for the address that a caller used."""
+TCP_SUBSET: Final = "tcp"
+"""In the name of Envoy's second cluster for a port whose protocol is detected."""
 
 
 def capture_source(host: str) -> str:
@@ -84,6 +91,55 @@ def with_source_address(snapshot: Snapshot, source: str) -> Snapshot:
         attrs.evolve(cluster, source_address=source) if cluster.inbound else cluster for cluster in snapshot.clusters
     )
     return attrs.evolve(snapshot, clusters=tuple(clusters))
+
+
+def needs_remote_source(cluster: Cluster) -> bool:
+    """Whether the sidecar chooses the source for TCP callers of other machines.
+
+    With the PROXY protocol, the application trusts loopback as its proxy, and gets the caller's address from it.
+    """
+    return cluster.inbound and not cluster.source_address and not cluster.proxy_protocol
+
+
+def with_tcp_sources(snapshot: Snapshot, find_source: Callable[[str], str]) -> Snapshot:
+    """The snapshot for Envoy, which has one source address for each cluster, and so for all TCP callers.
+
+    ``find_source`` returns the source for an address of the application, or "" if the kernel may choose it.
+    """
+    groups = {group.cluster: group for group in snapshot.endpoints if _is_inbound_cluster(group)}
+    chains = [chain for each in snapshot.listeners if each.direction is Direction.INBOUND for chain in each.every_chain]
+    for_tcp = {name for chain in chains if chain.tcp is not None for name, _ in chain.tcp.clusters}
+    for_http = {chain.http.route_table for chain in chains if chain.http is not None}
+    clusters = {cluster.name: cluster for cluster in snapshot.clusters}
+    copies: dict[str, str] = {}
+    for name in sorted(for_tcp & groups.keys() & clusters.keys()):
+        source = find_source(groups[name].endpoints[0].host)
+        if not source or not needs_remote_source(clusters[name]):
+            continue
+        changed = attrs.evolve(clusters[name], source_address=source)
+        if name in for_http:
+            copies[name] = name.replace("||", f"|{TCP_SUBSET}|")
+            changed = attrs.evolve(changed, name=copies[name])
+        clusters[changed.name] = changed
+    return attrs.evolve(
+        snapshot,
+        listeners=tuple(_with_tcp_clusters(listener, copies) for listener in snapshot.listeners),
+        clusters=tuple(clusters.values()),
+        endpoints=(*snapshot.endpoints, *(attrs.evolve(groups[name], cluster=copy) for name, copy in copies.items())),
+    )
+
+
+def _with_tcp_clusters(listener: Listener, names: Mapping[str, str]) -> Listener:
+    def renamed(chain: FilterChain) -> FilterChain:
+        if chain.tcp is None:
+            return chain
+        clusters = tuple((names.get(name, name), weight) for name, weight in chain.tcp.clusters)
+        return attrs.evolve(chain, tcp=attrs.evolve(chain.tcp, clusters=clusters))
+
+    if listener.direction is not Direction.INBOUND:
+        return listener
+    default = listener.default_chain and renamed(listener.default_chain)
+    return attrs.evolve(listener, chains=tuple(map(renamed, listener.chains)), default_chain=default)
 
 
 def _is_inbound_cluster(group: EndpointGroup) -> bool:

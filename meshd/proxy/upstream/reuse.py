@@ -18,7 +18,7 @@ from meshd.net.reuse.connection import CONNECTION_ERRORS, ReusableConnection, St
 from meshd.net.tcp import socket_of
 from meshd.net.timers import Timer, Timers
 from meshd.protocol.snapshot.cluster import Cluster
-from meshd.protocol.snapshot.names import REUSE_ALPN, REUSE_OFFER, TCP_OFFER
+from meshd.protocol.snapshot.names import REUSE_ALPN
 from meshd.proxy.overload import TLS_CONNECTION_SIZE
 from meshd.proxy.tls.provider import TlsProvider
 from meshd.proxy.upstream.endpoint import Host
@@ -52,13 +52,17 @@ def _allows_reuse(cluster: Cluster, host: Host) -> bool:
 
 
 class _KeptConnection:
-    __slots__ = ("cluster", "generation", "host", "opened_at", "reusable")
+    __slots__ = ("cluster", "generation", "host", "offer", "opened_at", "reusable")
 
-    def __init__(self, reusable: ReusableConnection, cluster: Cluster, host: Host, generation: int) -> None:
+    def __init__(
+        self, reusable: ReusableConnection, cluster: Cluster, host: Host, generation: int, offer: tuple[str, ...]
+    ) -> None:
         self.reusable: Final = reusable
         self.cluster: Final = cluster
         self.host: Final = host
         self.generation: Final = generation
+        self.offer: Final = offer
+        """The server applies what it says to each stream."""
         self.opened_at: Final = trio.current_time()
 
 
@@ -73,11 +77,11 @@ class TcpPool:
         """With their idle timers, the most recently used one last."""
         self._generation = 0
 
-    async def open(self, cluster: Cluster, host: Host) -> Connection:
+    async def open(self, cluster: Cluster, host: Host, offer: tuple[str, ...]) -> Connection:
         """As ``Connector.open_tcp``, but without a handshake if there is an idle connection."""
         if not _allows_reuse(cluster, host):
-            return await self._connect(cluster, host, TCP_OFFER)
-        kept = self._take(cluster, host)
+            return await self._connect(cluster, host, tuple(name for name in offer if name != REUSE_ALPN))
+        kept = self._take(cluster, host, offer)
         if kept is not None:
             stream = await self._open_stream(kept)
             if stream is not None:
@@ -85,11 +89,11 @@ class TcpPool:
             # The others have most likely failed for the same reason.
             self.close_host(host)
         generation = self._generation
-        connection = await self._connect(cluster, host, REUSE_OFFER)
+        connection = await self._connect(cluster, host, offer)
         if connection.tls is None or connection.tls.alpn != REUSE_ALPN:
             return connection
         reusable = ReusableConnection(connection, is_client=True)
-        return self._lend(_KeptConnection(reusable, cluster, host, generation), Stream(reusable))
+        return self._lend(_KeptConnection(reusable, cluster, host, generation, offer), Stream(reusable))
 
     def close_host(self, host: Host) -> None:
         """Close the idle connections to a host."""
@@ -109,8 +113,10 @@ class TcpPool:
     def _idle_of(self, host: Host) -> list[_KeptConnection]:
         return [each for each in self._idle if each.host is host]
 
-    def _take(self, cluster: Cluster, host: Host) -> _KeptConnection | None:
+    def _take(self, cluster: Cluster, host: Host, offer: tuple[str, ...]) -> _KeptConnection | None:
         for kept in reversed(self._idle_of(host)):
+            if kept.offer != offer:
+                continue
             is_young = trio.current_time() < kept.opened_at + MAX_AGE
             has_same_settings = kept.cluster is cluster or kept.cluster == cluster
             if is_young and has_same_settings and self._tls.is_still_valid(kept.reusable.secured):

@@ -12,6 +12,7 @@ The balancer still selects among the hosts of the cluster. These cases need a ``
 - When a server's HTTP/2 has no upgrades (RFC 8441), these requests use connections with HTTP/1.1.
 - When the application sees the addresses of its callers (``Cluster.original_source``), each address has separate
   connections.
+- A TCP connection from another machine does not reach the application from loopback (``net/remote_source.py``).
 """
 
 from __future__ import annotations
@@ -19,9 +20,11 @@ from __future__ import annotations
 from meshd.net.address import is_ip_literal
 from meshd.net.http.headers import RequestHead
 from meshd.net.proxy_protocol import render
+from meshd.net.remote_source import RemoteSource
 from meshd.protocol.snapshot.matching import host_of
 from meshd.proxy.upstream.cluster import Upstream
 from meshd.proxy.upstream.endpoint import Host, HostView
+from meshd.proxy.upstream.inbound import needs_remote_source
 from meshd.request.exchange import ConnectionInfo
 
 MAX_SERVER_NAMES: int = 1024
@@ -38,7 +41,11 @@ def tcp_view(upstream: Upstream, host: Host, client: ConnectionInfo) -> Host:
     """The host for one TCP connection of this client, which names no server."""
     if version := upstream.cluster.proxy_protocol:
         host = HostView(host, _client_key(client), _proxy_protocol_header(version, client), "")
-    return caller_view(upstream, host, client, pooled=False)
+    host = caller_view(upstream, host, client, pooled=False)
+    if client.is_remote and not host.source and needs_remote_source(upstream.cluster):
+        host = HostView(host, "", b"", "")
+        host.source = RemoteSource.of(client.local.host)
+    return host
 
 
 def _proxy_protocol_header(version: str, client: ConnectionInfo) -> bytes:

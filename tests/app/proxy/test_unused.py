@@ -80,7 +80,7 @@ SETTINGS = {
 --upstream=:8081 --service=other --version=v2 --protocol=tcp --outbound=127.0.0.1:PORT7 --inbound=127.0.0.1:PORT7
 --bind=db:5432=127.0.0.1:PORT7 --group=vm --exec-probes --advertise=127.0.0.9 --upstream-source=127.0.0.6
 --dns=127.0.0.1:0 --captured --plain --istio-agent=127.0.0.1:PORT7 --app-metrics=8080/metrics --long-polls=/poll
---tunnel
+--tunnel --outbound-user=nobody
 --app-probes={{"/app-health/a/readyz":{{"tcpSocket":{{"port":1}}}}}}
 """.split(),
     "gateway": f"""{COMMON}
@@ -142,6 +142,7 @@ def observe(proxy):
         "snapshot": attrs.evolve(engine.config.snapshot, version=""),
         "data plane": observe_data_plane(proxy),
         "engine": (engine.deps.bindings, engine.deps.copies, engine.drain_timeout(stopping=True)),
+        "users": engine.deps.outbound_users and engine.deps.outbound_users.settings,
         "forward proxy": (engine.deps.forward_proxy.url, engine.deps.forward_proxy.no_proxy),
         "servers": [
             (listener.address, sorted(server._routes), server.audience.open_host, server.audience.localhost_only)

@@ -9,7 +9,6 @@ import pytest
 
 from meshd.analysis.explain.config import MeshConfiguration
 from meshd.app.proxy.sources.plain import plain_snapshot
-from meshd.app.proxy.warnings import loopback_warning
 from meshd.config.model.mesh import Mesh
 from meshd.net.address import Address
 from meshd.net.memory import MemoryNetwork, Wire
@@ -75,31 +74,6 @@ async def test_another_machine_reaches_each_address_but_loopback(nursery, autoju
     for _ in range(2):
         assert (await proxy.client.get(proxy.address("virtualInbound"))).status == status
     assert (len(backend.requests), sources) == ((2, ["127.0.0.6"]) if status == 200 else (0, []))
-
-
-@pytest.mark.parametrize(
-    ("upstream", "protocol", "warns"),
-    [
-        ("127.0.0.1:7000", "tcp", True),
-        ("127.0.0.1:5432", "", True),
-        ("[::1]:6379", "", True),
-        ("127.0.0.1:5432", "http", False),
-        ("127.0.0.1:8080", "", False),
-        ("10.0.0.5:5432", "tcp", False),
-    ],
-)
-def test_the_warning_for_tcp_services(upstream: str, protocol: str, warns: bool) -> None:
-    address = Address.parse(upstream)
-    assert (
-        "--upstream-source" in loopback_warning(plain_snapshot(address, Peer(), protocol), address, protocol)
-    ) is warns
-
-
-@pytest.mark.parametrize(("name", "warns"), [("tcp-db", True), ("http", False)])
-def test_the_warning_follows_the_port_of_a_service(name: str, warns: bool) -> None:
-    service = f"{{apiVersion: v1, kind: Service, metadata: {{name: app}}, spec: {{selector: {{app: app}}, ports: [{{name: {name}, port: 7000}}]}}}}"
-    snapshot = compiled(service, attrs.evolve(POD, app_host="127.0.0.1", app_ports=(7000,)))
-    assert bool(loopback_warning(snapshot, Address("127.0.0.1", 7000), "")) is warns
 
 
 def test_explain_uses_the_snapshot_of_the_sidecar() -> None:
