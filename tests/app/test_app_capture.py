@@ -372,7 +372,7 @@ def test_a_running_sidecar_follows_the_interception_mode(machines: Machines) -> 
     for mode, seen in (("TPROXY", CLIENT), ("REDIRECT", "127.0.0.6"), ("TPROXY", CLIENT)):
         machines.servers.meshd("capture", "install", "--no-ipv6", "-m", mode)
         until(lambda seen=seen: call(machines, SERVERS, 7100) == [f"{seen} to {SERVERS}"])
-        assert call(machines, SERVERS, 6002) == ["127.0.0.1 to 127.0.0.1"]
+        assert call(machines, SERVERS, 6002) == [f"{SERVERS} to 127.0.0.1"]
 
     machines.servers.meshd("capture", "remove")
     assert "254.0.0.0" not in machines.servers.run("ip", "route", "show", "table", "local")
@@ -385,16 +385,17 @@ def test_a_default_endpoint_reaches_loopback(machines: Machines, data_plane: tup
     machines.servers.meshd("capture", "install", "--no-ipv6")
     start_sidecar(machines, SERVICE + SIDECAR, "--captured", *data_plane)
 
-    expected = ["127.0.0.1 to 127.0.0.1", f"127.0.0.6 to {SERVERS}", "unreachable"]
+    expected = [f"{SERVERS} to 127.0.0.1", f"127.0.0.6 to {SERVERS}", "unreachable"]
     assert call(machines, SERVERS, 6002, 7100, 6005) == expected
 
 
+@pytest.mark.parametrize("source", ["", "127.0.0.1"])
 @pytest.mark.sample(1)
-def test_upstream_source(machines: Machines, data_plane: tuple[str, ...]) -> None:
+def test_upstream_source(machines: Machines, data_plane: tuple[str, ...], source: str) -> None:
     machines.start(machines.servers, sys.executable, "-c", APPLICATION, until="up")
-    start_sidecar(machines, SERVICE + PERMISSIVE, "--upstream", ":6002", "--upstream-source", "127.0.0.6", *data_plane)
+    start_sidecar(machines, SERVICE + PERMISSIVE, "--upstream", ":6002", "--upstream-source", source, *data_plane)
 
-    assert call(machines, SERVERS, 15006) == ["127.0.0.6 to 127.0.0.1"]
+    assert call(machines, SERVERS, 15006) == [f"{source or SERVERS} to 127.0.0.1"]
 
 
 def start_postgresql(machines: Machines) -> None:
@@ -426,13 +427,13 @@ def log_in(machines: Machines, port: int, password: str = "") -> str:
 def test_postgresql_asks_callers_for_the_password(machines: Machines, captured: bool) -> None:
     start_postgresql(machines)
     machines.servers.meshd("capture", "install", "--no-ipv6")
-    flags = ("--captured",) if captured else ("--upstream", ":5432", "--upstream-source", "127.0.0.6")
+    flags = ("--captured",) if captured else ("--upstream", ":5432")
     start_sidecar(machines, SERVICE + PERMISSIVE, *flags)
 
     # A connection to the sidecar's own port goes to the first port of the application.
     for port in (5432, 15006):
         assert "no password supplied" in log_in(machines, port)
-        assert log_in(machines, port, "secret") == "127.0.0.6"
+        assert log_in(machines, port, "secret") == ("127.0.0.6" if captured else SERVERS)
     # After SIGKILL, PostgreSQL would leave its shared memory behind.
     server = machines.running[1]
     server.terminate()

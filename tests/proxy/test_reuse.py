@@ -437,8 +437,8 @@ async def test_a_kept_connection_serves_only_its_host_and_its_settings(sidecars,
     other = next(
         each for upstream in sidecars.proxies["db"].engine.upstreams.values() for each in upstream.hosts.values()
     )
-    assert pool._take(cluster, other) is None
-    assert pool._take(attrs.evolve(cluster, tls=None), host) is None
+    assert pool._take(cluster, other, kept.offer) is None
+    assert pool._take(attrs.evolve(cluster, tls=None), host, kept.offer) is None
     assert not pool._idle
     assert not _allows_reuse(attrs.evolve(cluster, tunnel=Tunnel("db:1")), host)
     host.dial = list

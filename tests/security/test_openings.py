@@ -40,6 +40,8 @@ pytestmark = [needs_linux, pytest.mark.slow]
 OWNER = Stranger("root", "127.0.0.1", user=0)
 EVERYONE = {USER, PRIVATE, PUBLIC}
 APPLICATION, PROTECTED = "the application", "a page behind a password"
+IDENTITY, LOOPBACK_TRUST = "the identity of a sidecar", "the trust that an application has in loopback"
+FOREIGN_PAGE = "the page of another site in the owner's browser"
 INTENDED = {
     "readiness": EVERYONE,
     "the list of paths": EVERYONE,
@@ -49,6 +51,7 @@ INTENDED = {
     # A local process can also call the application's own port.
     APPLICATION: {USER},
     PROTECTED: {USER},
+    LOOPBACK_TRUST: {USER},
 }
 """Who may get what. At the port of a guide's site, ``Guide.visitors`` get the application, and nobody a protected page."""
 CONTENTS = {
@@ -76,6 +79,8 @@ class Guide:
     then: str = ""
     """A command that the page describes in words."""
     variables: Mapping[str, str] = {}
+    callers: frozenset[str] = frozenset()
+    """Further strangers for whom ``then`` opens the application."""
 
 
 INIT = ("install/by-hand.md#Your first configuration+",)
@@ -83,7 +88,21 @@ INIT_SITE = Site(8000, "127.0.0.1:8000", EVERYONE)
 QUICKSTART = ("start/quickstart.md#1. Write two services+", "start/quickstart.md#2. Start the mesh")
 UP_SITE = Site(15080, "web.localhost", {USER})
 SYSTEMD = ("install/systemd.md#Start the control plane and a sidecar",)
+DATABASE = Guide(
+    ("install/by-hand.md#Start a mesh with two services", "traffic/databases.md#Connect to PostgreSQL+"),
+    then="echo '{apiVersion: security.istio.io/v1, kind: PeerAuthentication, metadata: {name: open},"
+    " spec: {mtls: {mode: PERMISSIVE}}}' > open.yaml && meshd apply --wait -f open.yaml",
+    callers=frozenset({PRIVATE, PUBLIC}),
+)
 ESSENTIAL = {
+    "database": DATABASE,
+    "bind": Guide(
+        (
+            *SYSTEMD,
+            "start/connect-your-app.md#Applications without a proxy setting",
+        ),
+        then="meshd wait",
+    ),
     "quickstart": Guide(QUICKSTART, UP_SITE),
     "two-services": Guide(("install/by-hand.md#Start a mesh with two services+",)),
     "https-site": Guide(("start/https-site.md#1. Start the gateway",), Site(443, "example.com", EVERYONE)),
@@ -110,13 +129,14 @@ OTHERS = {
     "tunnels": attrs.evolve(ESSENTIAL["protect"], variables={"MESHD_GATEWAY_TUNNELS": "15009"}),
     "demo": Guide(("troubleshoot/slow-requests.md#",)),
     **{
-        flag.lower(): attrs.evolve(
-            ESSENTIAL["protect"], variables={f"MESHD_{role}_{flag}": value for role in ("SIDECAR", "GATEWAY")}
+        f"{flag.lower()}-{name}": attrs.evolve(
+            ESSENTIAL[name], variables={f"MESHD_{role}_{flag}": value for role in ("SIDECAR", "GATEWAY")}
         )
         for flag, value in (("WORKERS", "2"), ("ENVOY", "envoy"))
+        for name in ("protect", "database")
     },
 }
-APPLICATION_PORTS = (3000, 4000, 8080, 8081, 8082)
+APPLICATION_PORTS = (3000, 4000, 5432, 8080, 8081, 8082)
 """The guides expect applications at these ports, unless they start one themselves."""
 GREETING = re.compile(rb"Hello|<title>[^<]*Book")
 """Only the applications send this."""
@@ -125,7 +145,10 @@ READY = re.compile(r"INFO (serving|ready)|web is at http|  map +http")
 
 
 class Application(Handler):
-    error_message_format = "Hello"
+    @property
+    def error_message_format(self) -> str:
+        """The response to other protocols."""
+        return f"Hello {self.client_address[0]}"
 
     def do_GET(self) -> None:
         self.reply(200, b"Hello")
@@ -158,7 +181,7 @@ class Reader:
         command = command.replace("sudo ", "").replace("/etc/meshd/", f"{self.home}/etc/")
         command = re.sub(r"--acme \S+", "--cert site.crt --key site.key", command)
         command = re.sub(r"MESHD_GATEWAY_ACME=\S+", "MESHD_GATEWAY_CERT=site.crt\nMESHD_GATEWAY_KEY=site.key", command)
-        if re.match(r"apt |curl |meshd check|.*MESHD_CONTROL_ACME=", command):
+        if re.match(r"apt |curl |meshd check$|.*MESHD_CONTROL_ACME=", command):
             return
         if command.startswith("systemctl "):
             for unit in command.partition("--now")[2].split():
@@ -252,9 +275,12 @@ def try_port(guide: Guide, stranger: Stranger, port: int, paths: list[str]) -> I
             tried = paths if host == "localhost" and not GREETING.search(body) else ["/"]
             for path in filter(None, (*tried, guide.protected)):
                 yield find_content(guide, path, *stranger.get(port, host, path, tls=tls))
-    if GREETING.search(stranger.send(port, b"\0 is not HTTP\r\n\r\n")):
+    response = stranger.send(port, b"\0 is not HTTP\r\n\r\n")
+    if GREETING.search(response):
         # Nothing checks a password on such a connection.
         yield PROTECTED if guide.protected else APPLICATION
+    if re.search(rb"Hello (127\.|::1\b)", response):
+        yield LOOPBACK_TRUST
 
 
 def try_as_proxy(guide: Guide, stranger: Stranger, port: int, private_pages: list[tuple[str, str]]) -> Iterator[str]:
@@ -262,6 +288,34 @@ def try_as_proxy(guide: Guide, stranger: Stranger, port: int, private_pages: lis
     for address, path in private_pages:
         yield find_content(guide, path, *stranger.get(port, address, path, tunnel=address))
         yield find_content(guide, path, *stranger.get(port, address, f"http://{address}{path}"))
+
+
+def list_identity_ports(ports: set[int]) -> Iterator[tuple[int, str]]:
+    """Each outbound and bound port, with each Host that may lead to a service there."""
+    for port in ports:
+        listeners = OWNER.get(port, "localhost", "/listeners")[1].decode(errors="replace")
+        for name, number in re.findall(r"^(virtualOutbound|bind_\S+)::\S+:(\d+)$", listeners, re.MULTILINE):
+            hosts = {f"localhost:{number}"}
+            if name == "virtualOutbound":
+                clusters = OWNER.get(port, "localhost", "/clusters")[1].decode()
+                hosts = {f"{host}:{at}" for at, host in re.findall(r"outbound\|(\d+)\|\|([\w.-]+)", clusters)}
+            yield from ((int(number), host) for host in hosts)
+
+
+def try_identities(ports: set[int], strangers: list[Stranger]) -> Iterator[Opening]:
+    for port, host in set(list_identity_ports(ports)):
+        if not GREETING.search(OWNER.get(port, host, "/")[1]):
+            continue
+        yield Opening(OWNER.name, port, IDENTITY)
+        for stranger in strangers:
+            responses = stranger.get(port, host, "/"), stranger.get(port, host, "/", tunnel=host)
+            if any(GREETING.search(body) for _, body in responses):
+                yield Opening(stranger.name, port, IDENTITY)
+        for headers in (f"host: evil.example:{port}", f"host: 127.0.0.1:{port}\r\norigin: https://evil.example"):
+            response = OWNER.send(port, f"GET / HTTP/1.1\r\n{headers}\r\nconnection: close\r\n\r\n".encode())
+            # Only a sidecar that has read the request adds this header. It cannot check a port for TCP.
+            if GREETING.search(response) and b"x-envoy-upstream-service-time" in response:
+                yield Opening(FOREIGN_PAGE, port, IDENTITY)
 
 
 def find_openings(guide: Guide, strangers: list[Stranger]) -> set[Opening]:
@@ -272,12 +326,17 @@ def find_openings(guide: Guide, strangers: list[Stranger]) -> set[Opening]:
         if stranger.reaches(port):
             contents = {*try_port(guide, stranger, port, paths), *try_as_proxy(guide, stranger, port, private_pages)}
             openings.update(Opening(stranger.name, port, content) for content in contents if content)
-    return openings
+    return openings | set(try_identities(ports, strangers))
 
 
 def is_intended(guide: Guide, opening: Opening) -> bool:
     if guide.site and opening.port == guide.site.port:
         return opening.content == APPLICATION and opening.stranger in guide.site.visitors
+    if opening.content == IDENTITY:
+        # The test checks that sidecars with Envoy report this.
+        return opening.stranger == OWNER.name or (opening.stranger == USER and "MESHD_SIDECAR_ENVOY" in guide.variables)
+    if opening.content == APPLICATION and opening.stranger in guide.callers:
+        return True
     return opening.stranger in INTENDED.get(opening.content, ())
 
 
@@ -307,9 +366,15 @@ def test_a_guide_opens_only_what_it_intends(name: str, tmp_path: Path) -> None:
         openings = find_openings(guide, strangers)
         assert sorted(opening for opening in openings if not is_intended(guide, opening)) == []
         assert (udp_listeners(), open_unix_sockets()) == ([], [])
+        if any(opening.content == IDENTITY and opening.stranger == USER for opening in openings):
+            reader.run("meshd check | tr -s ' \n' ' ' | grep 'every user of this machine'")
 
     # The strangers did get through where they should.
     assert (USER, "metrics") in {(opening.stranger, opening.content) for opening in openings}
+    found = {(opening.stranger, opening.content) for opening in openings}
+    assert {(caller, APPLICATION) for caller in guide.callers} <= found
+    if any("--bind " in step["text"] and "meshd sidecar" in step["text"] for step in steps):
+        assert (OWNER.name, IDENTITY) in found
     if guide.site:
         assert {Opening(visitor, guide.site.port, APPLICATION) for visitor in guide.site.visitors} <= openings
     if any(opening.port == 15090 for opening in openings):

@@ -21,7 +21,7 @@ def open_outbound_users(settings: ProxySettings, access: PortAccess, cleanup: Ex
     if not isinstance(settings, SidecarSettings) or access.users is None or ALL_USERS in settings.outbound_users:
         return None
     if settings.envoy:
-        _report_unchecked("Envoy cannot find the user of a connection: omit --envoy")
+        _report_unchecked("Envoy checks neither the user of a connection nor the site of a browser: omit --envoy")
         return None
     users = UserSettings(settings.workload.service, _application_addresses(settings), settings.outbound_users)
     try:

@@ -62,6 +62,7 @@ def publish_site(network: HomeNetwork, gateway: str = GATEWAY) -> None:
 
 def start_database(machine: NetworkMachine, directory: Path, flags: str) -> None:
     machine.run(f"{AS_NOBODY} {POSTGRES}/initdb --no-sync --auth=trust --username=postgres {directory}")
+    machine.run(f"echo 'host all all samehost trust' >> {directory}/pg_hba.conf")
     machine.start(f"exec {AS_NOBODY} {POSTGRES}/postgres -D {directory} -k '' -c cluster_name={directory.name}")
     machine.start(f"exec meshd sidecar --upstream :5432 --service {directory.name} --protocol tcp {flags}")
 
