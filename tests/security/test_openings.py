@@ -89,20 +89,14 @@ QUICKSTART = ("start/quickstart.md#1. Write two services+", "start/quickstart.md
 UP_SITE = Site(15080, "web.localhost", {USER})
 SYSTEMD = ("install/systemd.md#Start the control plane and a sidecar",)
 DATABASE = Guide(
-    ("install/by-hand.md#Start a mesh with two services", "traffic/databases.md#Connect to PostgreSQL+"),
+    (*SYSTEMD, "traffic/databases.md#Connect to PostgreSQL+"),
     then="echo '{apiVersion: security.istio.io/v1, kind: PeerAuthentication, metadata: {name: open},"
     " spec: {mtls: {mode: PERMISSIVE}}}' > open.yaml && meshd apply --wait -f open.yaml",
     callers=frozenset({PRIVATE, PUBLIC}),
 )
 ESSENTIAL = {
     "database": DATABASE,
-    "bind": Guide(
-        (
-            *SYSTEMD,
-            "start/connect-your-app.md#Applications without a proxy setting",
-        ),
-        then="meshd wait",
-    ),
+    "bind": Guide((*SYSTEMD, "start/connect-your-app.md#Applications without a proxy setting"), then="meshd wait"),
     "quickstart": Guide(QUICKSTART, UP_SITE),
     "two-services": Guide(("install/by-hand.md#Start a mesh with two services+",)),
     "https-site": Guide(("start/https-site.md#1. Start the gateway",), Site(443, "example.com", EVERYONE)),
@@ -152,6 +146,11 @@ class Application(Handler):
 
     def do_GET(self) -> None:
         self.reply(200, b"Hello")
+
+
+class Database(Application):
+    timeout = 0.2
+    """It also gets the ClientHello of each stranger, in which it would wait for the end of a line."""
 
 
 class Reader:
@@ -355,7 +354,7 @@ def test_a_guide_opens_only_what_it_intends(name: str, tmp_path: Path) -> None:
     with machine_with_strangers() as strangers, ExitStack() as stack:
         for port in APPLICATION_PORTS:
             if not any(f"http.server {port}" in step["text"] for step in steps):
-                stack.enter_context(ThreadedServer(Application, port=port))
+                stack.enter_context(ThreadedServer(Database if port == 5432 else Application, port=port))
         reader = Reader(tmp_path, variables)
         stack.callback(reader.close)
         reader.follow(steps)
