@@ -238,8 +238,21 @@ statuses() {
     done | xargs echo $1
 }
 for user in root meshd anna; do statuses $user; done
+# The application has its own user, and calls before it listens.
+cat >/usr/local/bin/call <<'END'
+#!/bin/sh
+curl --silent --proxy http://127.0.0.1:16001 http://127.0.0.1:15014/ready | grep -o -e '--outbound-user .*' || echo served
+END
+chmod 755 /usr/local/bin/call
+for unit in hello other; do
+    printf '[Service]\\nType=oneshot\\nUser=anna\\nExecStart=/usr/local/bin/call\\nStandardOutput=file:/run/%s\\n' $unit \\
+        >/etc/systemd/system/$unit.service
+    systemctl start $unit
+    echo $unit: $(cat /run/$unit)
+done
 usermod -aG meshd anna
 statuses anna
+echo member: $(setpriv --reuid anna call)
 """
 HELLO = "Hello, spiffe://cluster.local/ns/istio-system/sa/istio-ingressgateway!"
 
@@ -280,7 +293,8 @@ def test_a_canary_release_continues_through_an_upgrade_and_a_rollback(tmp_path: 
 
 def test_the_units_trust_only_root_and_their_own_user_and_group(tmp_path: Path) -> None:
     output, logs = boot(tmp_path, USERS, first=__version__)
-    expected = ["root 200 200 200 200", "meshd 200 200 200 200", "anna 401 403 403 200", "anna 200 200 200 200"]
+    expected = ["root 200 200 200 200", "meshd 200 200 200 200", "anna 401 403 403 200"]
+    expected += ["hello: served", "other: --outbound-user anna", "anna 200 200 200 200", "member: served"]
     assert output == expected, logs
 
 

@@ -110,6 +110,7 @@ class Proxies:
             workload=Workload(service=order.service),
             upstream=AUTO_UPSTREAM,
             finds_upstream=True,
+            outbound_users=tuple(os.environ.get("MESHD_SIDECAR_OUTBOUND_USER", "").split()),
             logging=LOGGING,
             state=self.mesh / "state" / f"{order.service}.sidecar",
             saves_state=False,
