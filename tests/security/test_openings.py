@@ -96,7 +96,6 @@ DATABASE = Guide(
 )
 ESSENTIAL = {
     "database": DATABASE,
-    "bind": Guide((*SYSTEMD, "start/connect-your-app.md#Applications without a proxy setting"), then="meshd wait"),
     "quickstart": Guide(QUICKSTART, UP_SITE),
     "two-services": Guide(("install/by-hand.md#Start a mesh with two services+",)),
     "https-site": Guide(("start/https-site.md#1. Start the gateway",), Site(443, "example.com", EVERYONE)),
@@ -109,6 +108,7 @@ ESSENTIAL = {
     ),
 }
 OTHERS = {
+    "bind": Guide((*SYSTEMD, "start/connect-your-app.md#Applications without a proxy setting"), then="meshd wait"),
     "init": Guide(INIT, INIT_SITE),
     "procfile": Guide((QUICKSTART[0], "start/procfile.md#Local development"), UP_SITE),
     "https-site-at-boot": Guide(("start/https-site.md#2. Start the gateway",), Site(443, "example.com", EVERYONE)),

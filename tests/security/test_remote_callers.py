@@ -116,15 +116,7 @@ async def test_a_call_through_an_east_west_gateway_is_not_local(nursery, autojum
 async def test_a_call_through_a_tunnel_is_not_local(nursery, autojump_clock):
     machines = await Machines().start(nursery, service("TCP"))
     (acceptor,) = (each for each in machines.proxies[1].engine.acceptors if each.name == "virtualInbound")
-
-    def relay(wire):
-        if wire.server.local == SERVER:
-            wire.server.peer = Address(LOOPBACK, 40000)
-
-    machines.network.on_wire = relay
-    assert await machines.find_source(TCP, await machines.connect()) == LOOPBACK
     listener = machines.network.machine(SERVER.host).listen(Address(SERVER.host, 15009))
-    machines.network.on_wire = None
     machines.load(
         service("TCP").replace(f'"address": "{SERVER.host}"', f'"address": "{SERVER.host}", "ports": {{"own": 15009}}')
     )

@@ -695,7 +695,9 @@ def _connection_info(
         # Only a call through an east-west gateway has an instance in its server name.
         is_from_other_network = server_name != sniffed.server_name
         is_forwarded = accepted.is_relayed or is_from_other_network or REMOTE_ALPN in sniffed.application_protocols
-        is_remote = is_forwarded or not is_local_client(connection.peer, connection.local)
+        # The sender of a PROXY protocol header can name any address.
+        is_direct = not is_forwarded and accepted.load_balancer is None
+        is_remote = not (is_direct and is_local_client(connection.peer, connection.local))
     return ConnectionInfo(
         direction=listener.direction,
         peer=connection.peer,
