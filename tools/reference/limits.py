@@ -73,7 +73,7 @@ DETAILS = """
 | metric | counts |
 |---|---|
 | `meshd_downstream_connections`, `meshd_downstream_connections_total` | open connections, and all accepted connections |
-| `meshd_downstream_connections_refused_total{reason}` | refused connections: `limit`, `listener_limit`, `source_limit`, `overload`, `proxy_protocol`, `tls_handshake`, `no_filter_chain`, `denied`, `loop` |
+| `meshd_downstream_connections_refused_total{reason}` | refused connections: `limit`, `listener_limit`, `source_limit`, `overload`, `proxy_protocol`, `tls_handshake`, `no_filter_chain`, `denied`, `user`, `loop` |
 | `meshd_downstream_idle_connections_ended_total` | idle connections that were closed to accept new ones |
 | `meshd_downstream_connections_aged_total` | connections that were drained because of their age |
 | `meshd_downstream_protocol_errors_total` | request heads and frames that were invalid or too large (400, 408, 414, 426, 431, 501, GOAWAY) |

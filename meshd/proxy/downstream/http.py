@@ -308,6 +308,14 @@ class HttpConnection:
         exchange.stream.abort(cause)
         strip_traceback(cause)
 
+    def _refuse_foreign_site(self, exchange: ProxyExchange) -> Response | None:
+        refusal = self.check_site(exchange.request)
+        if refusal is None:
+            return None
+        self._context.deps.log_default("a request was refused", refusal.reason, self.info.peer)
+        self._context.refused_callers.add_local("a browser", refusal.reason)
+        return local_response(exchange, refusal)
+
     def _prepare_request(self, exchange: ProxyExchange) -> Response | None:
         """Process a request head before the filter chain.
 
@@ -318,10 +326,8 @@ class HttpConnection:
         headers = head.headers
         if head.method == b"POST":
             exchange.grpc = _is_grpc(headers)
-        if self.bound_service and (foreign := self.check_site(head)) is not None:
-            self._context.deps.log_default("a request was refused", foreign.reason, self.info.peer)
-            self._context.refused_callers.add_local("a browser", foreign.reason)
-            return local_response(exchange, foreign)
+        if self.bound_service and (refusal := self._refuse_foreign_site(exchange)) is not None:
+            return refusal
         received = _received_headers(head) if manager.http.records_headers else None
         head.raw = b""
         metadata, exchange.client_id, exchange.overrides = self._forwarding.apply(exchange)
@@ -345,16 +351,23 @@ class HttpConnection:
                 exchange,
             )
         if head.upgrade or head.method == b"CONNECT":
-            if head.method == b"CONNECT" and manager.http.route_by_port and exchange.runtime.limits.connect:
-                # A CONNECT without a route: the connection in the tunnel selects its listener.
-                exchange.connect_tunnel = partial(self._accept_tunnel, self.info.peer)
-                return None
-            if not self._allows_tunnel(exchange):
-                refusal = local_response(exchange, _UPGRADE_REFUSED)
-                _apply_header_policies(exchange, refusal)
-                return refusal
-            if head.upgrade == WEBSOCKET and head.version == "HTTP/2":
-                add_websocket_key(headers, exchange.runtime.rng.randbytes(KEY_SIZE))
+            return self._prepare_tunnel(exchange)
+        exchange.find_route()
+        return None
+
+    def _prepare_tunnel(self, exchange: ProxyExchange) -> Response | None:
+        """The last step of ``_prepare_request`` for an upgrade or a CONNECT."""
+        head = exchange.request
+        if head.method == b"CONNECT" and exchange.manager.http.route_by_port and exchange.runtime.limits.connect:
+            # A CONNECT without a route: the connection in the tunnel selects its listener.
+            exchange.connect_tunnel = partial(self._accept_tunnel, self.info.peer)
+            return None
+        if not self._allows_tunnel(exchange):
+            refusal = local_response(exchange, _UPGRADE_REFUSED)
+            _apply_header_policies(exchange, refusal)
+            return refusal
+        if head.upgrade == WEBSOCKET and head.version == "HTTP/2":
+            add_websocket_key(head.headers, exchange.runtime.rng.randbytes(KEY_SIZE))
         exchange.find_route()
         return None
 
