@@ -133,7 +133,8 @@ def _connection_lines(config: MeshConfiguration, service: Service) -> Iterator[R
     """Rules for connections are not part of the HTTP routes."""
     for bound in virtual_services(config.mesh, service.namespace):
         spec = bound.rule.resource
-        if (spec.tls or spec.tcp) and any(covers(each, service.host) for each in bound.hosts):
+        is_covered = any(covers(each, service.host) for each in bound.hosts)
+        if (spec.tls or spec.tcp) and is_covered and bound.applies_to(service, service.namespace):
             yield RoutingLine(str(bound.rule), config.places.of(str(bound.rule)), hosts=bound.hosts)
 
 

@@ -21,7 +21,7 @@ from meshd.config.model.discovery.localities import NODE, merge_locality_labels
 from meshd.config.model.discovery.services import Service
 from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.gateway_api import infrastructure
-from meshd.config.model.gateway_api.annotations import GATEWAY_NAME, GATEWAY_NAMESPACE, GATEWAY_SERVICE
+from meshd.config.model.gateway_api.annotations import GATEWAY_NAME, GATEWAY_SERVICE
 from meshd.config.model.gateway_api.listeners import has_own_proxies
 from meshd.config.model.hosts import covers, without_spiffe
 from meshd.config.model.proxy import GATEWAY, ProxyAttributes
@@ -98,21 +98,18 @@ def _gateway_scope(request: ExplainRequest, proxies: GatewayProxies, workload: K
 
 def gateway_names(gateway: NamedResource[Gateway]) -> tuple[str, str]:
     """``name`` and ``ns/name`` of a Gateway, also of one of the Gateway API."""
-    if gateway.gateway_api:
-        name = gateway.annotations[GATEWAY_NAME]
-        return name, f"{gateway.annotations[GATEWAY_NAMESPACE]}/{name}"
-    return gateway.name, f"{gateway.namespace}/{gateway.name}"
+    written = gateway.parent or gateway
+    return written.name, f"{written.namespace}/{written.name}"
 
 
 def _proxies_of(config: MeshConfiguration, gateway: NamedResource[Gateway]) -> GatewayProxies:
-    if not gateway.gateway_api:
+    if gateway.parent is None:
         return GatewayProxies(tuple(gateway.resource.selector.items()))
-    namespace = gateway.annotations[GATEWAY_NAMESPACE]
+    namespace, name = gateway.parent.namespace, gateway.parent.name
     hosts = gateway.annotations.get(GATEWAY_SERVICE, "").split(",")
     for service in config.mesh.services:
         if service.host in hosts and service.namespace == namespace and service.selector:
             return GatewayProxies(tuple(service.selector), namespace)
-    name = gateway.annotations[GATEWAY_NAME]
     document = _kubernetes_gateway(config, namespace, name)
     if document is None or not infrastructure.is_deployed(document):
         return GatewayProxies(((GATEWAY_NAME, name),), namespace)

@@ -34,10 +34,9 @@ from meshd.config.kinds.networking.proxies import ServerTLSmode
 from meshd.config.kinds.networking.virtual_service import VirtualService
 from meshd.config.model.discovery.membership import Target
 from meshd.config.model.discovery.services import Service, protocol_of
-from meshd.config.model.gateway_api.annotations import BACKEND_CERTIFICATE
 from meshd.config.model.hosts import NameIndex, covers, is_ip, specificity
 from meshd.config.model.resource import LAST_ROUTE, NamedResource, ServerAdditions
-from meshd.config.model.routing.rules import VisibleVirtualService, gateways_of, virtual_services
+from meshd.config.model.routing.rules import VisibleVirtualService, destination_hosts, gateways_of, virtual_services
 from meshd.features import load_part
 from meshd.grouping import grouped
 from meshd.protocol.snapshot import names
@@ -276,7 +275,7 @@ class CompiledGateway:
     """The same for the secrets for basic authentication."""
     local_hosts: Counter[StringMatch]
     """The same for the authorities of sites at ``localhost``."""
-    certificate: str
+    has_backend_certificates: bool
 
     @property
     def part(self) -> SnapshotPart:
@@ -300,8 +299,9 @@ def compile_gateway(view: ProxyView, targets: tuple[Target, ...], inbound_polici
     uses = Counter(name for proxy in proxies for name, _ in proxy.clusters)
     routed, served = [host for table in tables.values() for host in table.virtual_hosts], listeners.served
     uses.update(used_clusters(routed))
-    hosts, certificate = {name.rpartition("|")[2] for name in uses}, _certificate(served)
-    clusters = routed_clusters(view, (each for host, each in view.services.items() if host in hosts), uses, certificate)
+    hosts = {name.rpartition("|")[2] for name in uses}
+    services = (each for host, each in view.services.items() if host in hosts)
+    clusters = routed_clusters(view, services, uses, _backend_certificates(rules, served))
     return CompiledGateway(
         listeners,
         tables,
@@ -311,7 +311,7 @@ def compile_gateway(view: ProxyView, targets: tuple[Target, ...], inbound_polici
         uses=uses,
         passwords=Counter(password_secrets(routed)),
         local_hosts=Counter(local_hosts(routed)),
-        certificate=certificate,
+        has_backend_certificates=any(map(has_backend_certificate, served)),
     )
 
 
@@ -344,20 +344,37 @@ def compile_listeners(
 
 
 def routed_clusters(
-    view: ProxyView, services: Iterable[Service], used: Collection[str], certificate: str
+    view: ProxyView, services: Iterable[Service], used: Collection[str], certificates: Mapping[str, str]
 ) -> list[Cluster]:
     """The clusters of some services that routes use; a gateway needs no others."""
-    return [each for service in services for each in view.clusters(service, certificate) if each.name in used]
+    clusters = (each for service in services for each in view.clusters(service, certificates.get(service.host, "")))
+    return [cluster for cluster in clusters if cluster.name in used]
 
 
-def _certificate(placed: Iterable[GatewayServerOnPort]) -> str:
-    """The certificate for backends that request one.
+def _backend_certificates(rules: BoundRules, served: Sequence[GatewayServerOnPort]) -> dict[str, str]:
+    """The client certificate for each service: that of a Gateway whose routes lead to it.
 
-    If several Gateways share a proxy, they share its connections, so the oldest one decides.
+    Gateways that share a proxy share its connections, so one of them decides. Routes in the service's own namespace
+    come first, because those of others can name any host. Then the oldest Gateway with a certificate wins.
     """
-    named = [each.gateway for each in placed if BACKEND_CERTIFICATE in each.gateway.annotations]
-    oldest = min(named, key=lambda gateway: gateway.age_key, default=None)
-    return "" if oldest is None else oldest.annotations[BACKEND_CERTIFICATE]
+    if not any(map(has_backend_certificate, served)):
+        return {}
+    view, candidates = rules.view, []
+    for placed in served:
+        gateway = placed.gateway
+        certificate = "" if gateway.parent is None else gateway.parent.backend_certificate
+        for bound in filter(placed.shares_host, rules(placed)):
+            hosts = (view.aliases.get(host, host) for host in destination_hosts(bound.rule))
+            for service in filter(None, map(view.services.get, hosts)):
+                is_foreign = bound.rule.namespace != service.namespace
+                candidates.append(((is_foreign, not certificate, gateway.age_key), service.host, certificate))
+    return {host: certificate for _, host, certificate in sorted(candidates, reverse=True)}
+
+
+def has_backend_certificate(placed: GatewayServerOnPort) -> bool:
+    """Whether the Gateway of a server has a client certificate for its backends."""
+    parent = placed.gateway.parent
+    return parent is not None and bool(parent.backend_certificate)
 
 
 def _serve_addresses(chains: tuple[FilterChain, ...]) -> tuple[FilterChain, ...]:

@@ -23,6 +23,7 @@ from meshd.config.compiler.gateway import (
     TableServers,
     compile_gateway,
     compile_listeners,
+    has_backend_certificate,
     route_table,
     routed_clusters,
     used_clusters,
@@ -36,7 +37,6 @@ from meshd.config.compiler.tls import with_revocation_lists
 from meshd.config.compiler.view import ProxyView, SharedView
 from meshd.config.model.discovery.membership import Target
 from meshd.config.model.discovery.services import Source
-from meshd.config.model.gateway_api.annotations import BACKEND_CERTIFICATE
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.model.routing.rules import gateways_of
@@ -144,6 +144,9 @@ def _update_routes(
         return None
     if not hosts and not changed:
         return gateway
+    if gateway.has_backend_certificates:
+        # The certificate for a service depends on all routes that lead to it.
+        return None
     excerpts = change.excerpts(change.destinations(hosts, GATEWAY_ROUTES), hosts, GATEWAY_ROUTES)
     # A VirtualService for a wildcard adds its routes to each covered host that one of its servers lists.
     wildcard_gateways = change.wildcard_gateways(hosts)
@@ -156,8 +159,8 @@ def _update_routes(
     if (tables := update.tables(gateway, listeners)) is None:
         return None
     uses = update.count(gateway.uses, used_clusters)
-    old_clusters = routed_clusters(old, old.services.values(), gateway.uses, gateway.certificate)
-    new_clusters = routed_clusters(new, new.services.values(), uses, gateway.certificate)
+    old_clusters = routed_clusters(old, old.services.values(), gateway.uses, {})
+    new_clusters = routed_clusters(new, new.services.values(), uses, {})
     if (clusters := splice(gateway.clusters, old_clusters, new_clusters, _NAME)) is None:
         return None
     return attrs.evolve(
@@ -174,7 +177,7 @@ def _update_routes(
 def _affects_only_own_routes(placed: GatewayServerOnPort) -> bool:
     tls = placed.server.tls
     redirects = tls is not None and tls.httpsRedirect
-    return placed.kind in {HTTP, HTTPS} and not redirects and BACKEND_CERTIFICATE not in placed.gateway.annotations
+    return placed.kind in {HTTP, HTTPS} and not redirects and not has_backend_certificate(placed)
 
 
 def _update_backends(

@@ -13,7 +13,6 @@ from meshd.config.compiler.servers import GatewayServerOnPort, servers_of
 from meshd.config.compiler.usage import Part
 from meshd.config.compiler.view import targets_of
 from meshd.config.kinds.networking.entries import ServiceEntry
-from meshd.config.model.gateway_api.annotations import GATEWAY_NAME, GATEWAY_NAMESPACE
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import GATEWAY, ProxyAttributes
 from meshd.config.model.routing.rules import DestinationRules
@@ -96,8 +95,5 @@ class Origins:
 
 
 def _gateway_of(server: GatewayServerOnPort) -> str:
-    gateway = server.gateway
-    if GATEWAY_NAME not in gateway.annotations:
-        return str(gateway)
-    namespace = gateway.annotations.get(GATEWAY_NAMESPACE, gateway.namespace)
-    return f"Gateway {namespace}/{gateway.annotations[GATEWAY_NAME]}"
+    parent = server.gateway.parent
+    return str(server.gateway) if parent is None else f"Gateway {parent.namespace}/{parent.name}"

@@ -16,7 +16,7 @@ import attrs
 from meshd.config.compiler.servers import servers_of
 from meshd.config.compiler.view import ProxyView
 from meshd.config.model.discovery.membership import Target
-from meshd.config.model.gateway_api.annotations import GATEWAY_NAME, GATEWAY_NAMESPACE
+from meshd.config.model.gateway_api.annotations import GATEWAY_NAME
 from meshd.config.model.hosts import covers
 from meshd.config.model.replacement import (
     replaced_namespace,
@@ -107,7 +107,7 @@ def selects_proxy(workloads: Workloads, view: ProxyView) -> bool:
         return in_namespace and selects_labels(workloads.labels, labels) and not _is_overridden(workloads, view)
     # A proxy may serve a Gateway without having its name as a label.
     servers = servers_of(view.mesh.gateways, scope, view.targets) if view.is_gateway else ()
-    served = {tuple(map(each.gateway.annotations.get, (GATEWAY_NAMESPACE, GATEWAY_NAME))) for each in servers}
+    served = {(parent.namespace, parent.name) for each in servers if (parent := each.gateway.parent) is not None}
     gateway = (workloads.namespace, workloads.gateway)
     return not workloads.unnamed if gateway == (scope.namespace, labels.get(GATEWAY_NAME)) else gateway in served
 

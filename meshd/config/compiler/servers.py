@@ -21,7 +21,7 @@ from meshd.config.compiler.view import targets_of
 from meshd.config.kinds.networking.proxies import Gateway, Server, ServerTLSmode
 from meshd.config.model.discovery.membership import Target
 from meshd.config.model.discovery.networks import balancer_addresses
-from meshd.config.model.gateway_api.annotations import GATEWAY_NAME, GATEWAY_NAMESPACE, GATEWAY_SERVICE, OWN_PROXIES
+from meshd.config.model.gateway_api.annotations import GATEWAY_NAME, GATEWAY_SERVICE
 from meshd.config.model.gateway_api.infrastructure import MANAGED
 from meshd.config.model.hosts import NameIndex, narrower_host
 from meshd.config.model.mesh import Mesh
@@ -194,8 +194,7 @@ def _label_names_gateway(gateway: NamedResource[Gateway], labels: Mapping[str, s
 
     A Gateway in the proxy's own namespace has priority over others with the same name.
     """
-    name = labels.get(GATEWAY_NAME)
-    return name is not None and gateway.gateway_api and gateway.annotations.get(GATEWAY_NAME) == name
+    return gateway.parent is not None and gateway.parent.name == labels.get(GATEWAY_NAME)
 
 
 def _selects(gateway: NamedResource[Gateway], labels: Mapping[str, str]) -> bool:
@@ -204,13 +203,13 @@ def _selects(gateway: NamedResource[Gateway], labels: Mapping[str, str]) -> bool
     A proxy with the name of a Gateway serves no other Gateway of the Gateway API. A Gateway that needs
     proxies of its own is not served by any other proxy.
     """
-    is_dedicated = gateway.gateway_api and (GATEWAY_NAME in labels or OWN_PROXIES in gateway.annotations)
+    is_dedicated = gateway.parent is not None and (GATEWAY_NAME in labels or gateway.parent.is_dedicated)
     return not is_dedicated and selects_labels(gateway.resource.selector.items(), labels)
 
 
 def _gateway_namespace(gateway: NamedResource[Gateway]) -> str:
     """The namespace of the Gateway to which the listeners belong, also for those of ListenerSets."""
-    return gateway.annotations.get(GATEWAY_NAMESPACE, gateway.namespace)
+    return (gateway.parent or gateway).namespace
 
 
 def _target_port(number: int, targets: Iterable[Target]) -> int:
@@ -266,9 +265,8 @@ def served_gateways(
         targets = targets_of(mesh, scope)
         addresses = _addresses(scope, targets, balancers)
         for placed in servers_of(mesh.gateways, scope, targets):
-            if placed.gateway.gateway_api:
-                key = (_gateway_namespace(placed.gateway), placed.gateway.annotations.get(GATEWAY_NAME, ""))
-                gateways.setdefault(key, {}).update(dict.fromkeys(addresses))
+            if (parent := placed.gateway.parent) is not None:
+                gateways.setdefault((parent.namespace, parent.name), {}).update(dict.fromkeys(addresses))
     return {key: tuple(sorted(addresses)) for key, addresses in gateways.items()}
 
 

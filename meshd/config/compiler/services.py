@@ -46,7 +46,9 @@ class ConnectionRules:
     def find(self, service: Service, port: Port) -> tuple[BoundVirtualService, ...]:
         """Those for a service, in their order."""
         positions = sorted(set(self._positions.overlapping(service.host))) if self._rules else ()
-        bound = (self._view.bind(self._rules[index].rule, port.number) for index in positions)
+        viewer = self._view.scope.namespace
+        candidates = (self._rules[index] for index in positions)
+        bound = (self._view.bind(each.rule, port.number) for each in candidates if each.applies_to(service, viewer))
         found = tuple(
             attrs.evolve(each, refusal=TOO_MANY_ROUTES) if self._view.refuses_routes(each.rule, service) else each
             for each in bound

@@ -58,6 +58,18 @@ class ServerAdditions:
     """As in ``Listener``."""
 
 
+@attrs.frozen
+class ParentGateway:
+    """The Gateway of the Gateway API to which a listener belongs, also one of a ListenerSet."""
+
+    namespace: str
+    name: str
+    backend_certificate: str = ""
+    """The Secret with the certificate that its proxies send to backends."""
+    is_dedicated: bool = False
+    """Whether the shared gateways must not serve it."""
+
+
 @attrs.frozen(cache_hash=True)
 class NamedResource(Generic[Resource]):
     """A resource with its name and namespace, without its position in a file."""
@@ -74,6 +86,7 @@ class NamedResource(Generic[Resource]):
     accepts_unsupported: bool = False
     """Whether its owner accepts that meshd cannot carry out a part of it (``config/model/unsupported/parts.py``)."""
     annotations: Map[str, str] = Map()
+    """As its author wrote them. What meshd derives belongs in a field, which no document can set."""
     export_to: tuple[str, ...] = ()
     """The namespaces that see it: its own setting, else the mesh's default; () means all."""
     http_origins: tuple[tuple[str, int], ...] = ()
@@ -88,6 +101,8 @@ class NamedResource(Generic[Resource]):
     """For Ingresses of ingress-nginx: the filters and the cluster settings of each http rule."""
     server_additions: ServerAdditions | None = None
     """For the Gateways of the same Ingresses."""
+    parent: ParentGateway | None = None
+    """For the Gateway that a listener of the Gateway API becomes."""
 
     @staticmethod
     def of(document: Document, resource: _Converted, **others: Any) -> NamedResource[_Converted]:

@@ -35,6 +35,7 @@ from meshd.config.kinds.problems import LARGE_TABLE, SCHEMA_WARNING, Problem, er
 from meshd.config.model.gateway_api.annotations import CONFIG_MAP
 from meshd.config.model.hosts import is_ip
 from meshd.config.validation import fields, selectors
+from meshd.config.validation.gateway import check_secret_owner
 from meshd.config.validation.virtual_service import check_subset_name
 from meshd.config.yaml.document import Document, Path
 
@@ -112,6 +113,7 @@ def check_client_tls(tls: ClientTLSSettings, path: Path, *, namespace: str, priv
     is_custom_tls = tls.mode in (ClientTLSmode.SIMPLE, ClientTLSmode.MUTUAL)
     if tls.credentialName.startswith(CONFIG_MAP):
         yield from _check_config_map(tls.credentialName, namespace, (*path, "credentialName"))
+    yield from check_secret_owner(tls.credentialName, namespace, (*path, "credentialName"))
     if is_custom_tls and tls.insecureSkipVerify:
         yield from _check_verification(tls, path)
     if is_custom_tls and tls.credentialName and files:

@@ -11,7 +11,8 @@ import attrs
 from meshd.certs.local.names import is_local_name
 from meshd.config.kinds.networking.proxies import Gateway, Port, Server, ServerTLSmode, ServerTLSSettings, TLSProtocol
 from meshd.config.kinds.problems import Problem, error, no_effect, not_supported, warning, with_paths
-from meshd.config.model.hosts import is_ip
+from meshd.config.model.gateway_api.annotations import CREDENTIAL
+from meshd.config.model.hosts import GATEWAY_NAMESPACE, is_ip
 from meshd.config.validation import fields
 from meshd.config.validation.services import UNIX
 from meshd.config.yaml.annotations import REDIRECT_CODE_ANNOTATION
@@ -125,6 +126,13 @@ def _check_versions(tls: ServerTLSSettings, path: Path) -> Iterator[Problem]:
             (*path, "maxProtocolVersion"),
             f"meshd does not support {maximum}, so it refuses all clients: remove this field",
         )
+
+
+def check_secret_owner(name: str, namespace: str, path: Path) -> Iterator[Problem]:
+    """A shared gateway has the Secrets of all Gateways that it serves. No other namespace may use their keys."""
+    owner = name.removeprefix(CREDENTIAL).partition("/")[0]
+    if name.startswith(CREDENTIAL) and namespace not in (owner, GATEWAY_NAMESPACE):
+        yield error(path, f'"{name}" is in another namespace: write the name of a Secret in the gateway\'s namespace')
 
 
 def _check_istio_mutual(tls: ServerTLSSettings, path: Path) -> Iterator[Problem]:
@@ -251,6 +259,9 @@ def validate(document: Document) -> Iterator[Problem]:
     names: set[str] = set()
     for server_path, server in with_paths(gateway.servers, *path, "servers"):
         yield from _check_server(server, server_path)
+        if server.tls is not None:
+            for name in (server.tls.credentialName, *server.tls.credentialNames):
+                yield from check_secret_owner(name, document.namespace, (*server_path, "tls"))
         if server.port.name in port_names:
             yield error((*server_path, "port", "name"), f'the port name "{server.port.name}" appears twice')
         if server.name and server.name in names:

@@ -24,8 +24,8 @@ from meshd.config.compiler.routes.split import split_route
 from meshd.config.compiler.view import ProxyView
 from meshd.config.kinds.networking.virtual_service import HTTPRetry, VirtualService
 from meshd.config.model.discovery.services import NO_ADDRESS, Service
-from meshd.config.model.hosts import NameIndex, address_literals, domains, is_wildcard
-from meshd.config.model.routing.rules import HostIndex, VisibleVirtualService
+from meshd.config.model.hosts import NameIndex, address_literals, domains, is_wildcard, specificity
+from meshd.config.model.routing.rules import VisibleVirtualService
 from meshd.config.model.routing.scope import Egress, OutboundPolicy, SidecarScope
 from meshd.protocol.snapshot import names
 from meshd.protocol.snapshot.matching import HTTP_PROXY_TABLE
@@ -160,10 +160,6 @@ class _EgressHosts:
     egress: Egress
 
     @cached_property
-    def _index(self) -> HostIndex[VisibleVirtualService]:
-        return HostIndex((each.lower(), visible) for visible in self.egress.rules for each in visible.hosts)
-
-    @cached_property
     def _by_port(self) -> dict[int, dict[str, Service]]:
         by_port: dict[int, dict[str, Service]] = {}
         for service in self.egress.services:
@@ -217,32 +213,28 @@ class _EgressHosts:
                 yield _service_host(view, service, number, ())
 
     def _split(self, visible: VisibleVirtualService, on_port: _PortServices) -> tuple[list[str], list[Service]]:
-        """A VirtualService's hosts that are not services, and its services.
-
-        Routes of the Gateway API only apply to services: for clients of their own namespace, or for all clients if
-        the service is in this namespace.
-        """
+        """A VirtualService's hosts that are not services, and its services. The Gateway API only routes services."""
         unknown: list[str] = []
         services: list[Service] = []
         for host in map(str.lower, visible.hosts):
             if is_wildcard(host):
                 covered = dict.fromkeys(on_port.index.overlapping(host))
-                services += [service for service in covered if self._most_specific(service.host) is visible]
+                services += [service for service in covered if self._most_specific(service) is visible]
                 if not covered:
                     unknown.append(host)
             elif host in on_port.services:
                 services.append(on_port.services[host])
             else:
                 unknown.append(host)
-        if visible.rule.gateway_api:
-            owner = visible.rule.namespace
-            viewer = self.view.scope.namespace
-            return [], [each for each in services if owner in {viewer, each.namespace}]
-        return unknown, services
+        services = [service for service in services if visible.applies_to(service, self.view.scope.namespace)]
+        return [] if visible.rule.gateway_api else unknown, services
 
-    def _most_specific(self, host: str) -> VisibleVirtualService | None:
+    def _most_specific(self, service: Service) -> VisibleVirtualService | None:
         """The VirtualService with the most specific host for a service; if there are several, the first one."""
-        return next(iter(self._index.first(host.lower())), None)
+        rules, viewer = self.egress.rules, self.view.scope.namespace
+        covering = self._positions.covering_names(service.host.lower())
+        ranked = [(specificity(host), index) for host, index in covering if rules[index].applies_to(service, viewer)]
+        return rules[min(ranked)[1]] if ranked else None
 
 
 def _forwards_the_rest(rule: VirtualService) -> bool:

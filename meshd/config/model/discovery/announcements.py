@@ -97,8 +97,8 @@ def _has_auto_passthrough(gateway: Gateway) -> bool:
 
 
 def _selects(gateway: NamedResource[Gateway], labels: Labels) -> bool:
-    if gateway.gateway_api:
-        return GATEWAY_NAME in labels and gateway.annotations.get(GATEWAY_NAME) == labels[GATEWAY_NAME]
+    if gateway.parent is not None:
+        return gateway.parent.name == labels.get(GATEWAY_NAME)
     return selects_labels(gateway.resource.selector.items(), labels)
 
 

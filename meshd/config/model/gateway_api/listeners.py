@@ -26,20 +26,12 @@ from meshd.config.kinds.gateway_api.gateway import (
 from meshd.config.kinds.gateway_api.gateway import Gateway as KubernetesGateway
 from meshd.config.kinds.gateway_api.references import GROUP, LabelSelector, ParentReference
 from meshd.config.kinds.networking.proxies import Gateway, Port, Server, ServerTLSSettings
-from meshd.config.model.gateway_api.annotations import (
-    BACKEND_CERTIFICATE,
-    GATEWAY_NAME,
-    GATEWAY_NAMESPACE,
-    GATEWAY_SERVICE,
-    OWN_PROXIES,
-    SERVICE_TYPE,
-    SHARED_GATEWAY,
-)
+from meshd.config.model.gateway_api.annotations import GATEWAY_SERVICE, SERVICE_TYPE, SHARED_GATEWAY
 from meshd.config.model.gateway_api.backends import Grants
 from meshd.config.model.gateway_api.status.conditions import OWN_CONTROLLER, decided_own_proxies
 from meshd.config.model.gateway_api.tls import backend_certificate, tls_of
 from meshd.config.model.hosts import NameIndex, is_wildcard, overlaps, service_host
-from meshd.config.model.resource import NamedResource
+from meshd.config.model.resource import NamedResource, ParentGateway
 from meshd.config.yaml.document import CLUSTER_PREFIX, Document, Key
 from meshd.grouping import grouped
 
@@ -161,14 +153,15 @@ class GatewayListener:
         namespaces = ["*"] if self.namespaces is None else sorted(self.namespaces) or ["~"]
         port = Port(listener.port, listener.protocol, "default")
         server = Server(port, tuple(f"{namespace}/{self.host}" for namespace in namespaces), tls=self.tls)
-        owner = self.owner
+        owner, services = self.owner, gateway_service_hosts(self.gateway)
         return NamedResource(
             owner.kind,
             owner.namespace,
             self.name,
             Gateway((server,), SELECTOR),
             owner.age_key,
-            annotations=_proxy_annotations(self.gateway, self.certificate, is_dedicated=self.is_dedicated),
+            annotations=Map({GATEWAY_SERVICE: ",".join(services)} if services else {}),
+            parent=ParentGateway(self.gateway.namespace, self.gateway.name, self.certificate, self.is_dedicated),
             gateway_api=True,
             http_origins=((f"{owner.kind} {owner.namespace}/{owner.name}", self.index),),
         )
@@ -358,18 +351,6 @@ def matches_label_selector(selector: LabelSelector, labels: Labels, name: str) -
     return all(all_labels.get(key) == value for key, value in selector.matchLabels.items()) and all(
         each.matches(all_labels) for each in selector.matchExpressions
     )
-
-
-def _proxy_annotations(gateway: Document, certificate: str, *, is_dedicated: bool) -> Map[str, str]:
-    """The proxies that serve a Gateway: the workloads of the Services in its addresses, else those with its name."""
-    values = {GATEWAY_NAME: gateway.name, GATEWAY_NAMESPACE: gateway.namespace}
-    if certificate:
-        values[BACKEND_CERTIFICATE] = certificate
-    if is_dedicated:
-        values[OWN_PROXIES] = "true"
-    if services := gateway_service_hosts(gateway):
-        values[GATEWAY_SERVICE] = ",".join(services)
-    return Map(values)
 
 
 def gateway_service_hosts(gateway: Document) -> tuple[str, ...]:

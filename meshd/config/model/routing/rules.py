@@ -148,6 +148,14 @@ class VisibleVirtualService:
     rule: NamedResource[VirtualService]
     hosts: tuple[str, ...]
 
+    def applies_to(self, service: Service, viewer: str) -> bool:
+        """Whether it routes the calls from the namespace ``viewer`` to a service that one of its hosts covers.
+
+        A route of the Gateway API, of any protocol, applies to the callers and to the services of its own namespace.
+        The parent that it names does not decide this, because a ServiceEntry can have the host of any service.
+        """
+        return not self.rule.gateway_api or self.rule.namespace in (viewer, service.namespace)
+
 
 def virtual_services(
     mesh: Mesh, viewer: str, gateway: str = MESH, among: Iterable[NamedResource[VirtualService]] | None = None

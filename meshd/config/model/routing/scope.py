@@ -19,7 +19,7 @@ from meshd.config.kinds.networking.proxies import OutboundTrafficPolicyMode as S
 from meshd.config.kinds.networking.virtual_service import Destination, VirtualService
 from meshd.config.model.discovery.services import Port, Protocol, Service, protocol_of
 from meshd.config.model.discovery.workloads import selects
-from meshd.config.model.hosts import covers, is_visible, overlaps, resolve
+from meshd.config.model.hosts import NameIndex, covers, is_visible, overlaps, resolve
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.resource import NamedResource
 from meshd.config.model.routing.rules import VisibleVirtualService
@@ -172,14 +172,30 @@ def _egress(
         )
     only_port = port.number if port is not None and not proxy else 0
     imported = (service for service in services if imports.service(service))
+    chosen = tuple(_one_of_each_host(_with_port(imported, only_port), namespace))
     return Egress(
-        services=tuple(_one_of_each_host(_with_port(imported, only_port), namespace)),
-        rules=tuple(bound for bound in rules if imports.rule(bound)),
+        services=chosen,
+        rules=_applicable_rules([bound for bound in rules if imports.rule(bound)], chosen, namespace),
         port=port,
         bind=listener.bind,
         bound=listener.captureMode is CaptureMode.NONE or listener.bind.startswith("unix:"),
         proxy=proxy,
     )
+
+
+def _applicable_rules(
+    rules: list[VisibleVirtualService], services: Iterable[Service], namespace: str
+) -> tuple[VisibleVirtualService, ...]:
+    """Without the routes of the Gateway API that apply to none of the services. They must import no destinations."""
+    if not any(bound.rule.gateway_api for bound in rules):
+        return tuple(rules)
+    by_host = NameIndex((service.host.lower(), service) for service in services)
+
+    def applies(bound: VisibleVirtualService) -> bool:
+        covered = (service for host in bound.hosts for service in by_host.overlapping(host.lower()))
+        return any(bound.applies_to(service, namespace) for service in covered)
+
+    return tuple(bound for bound in rules if not bound.rule.gateway_api or applies(bound))
 
 
 def _with_port(services: Iterable[Service], number: int) -> Iterator[Service]:

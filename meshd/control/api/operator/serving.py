@@ -7,7 +7,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from meshd.config.kinds.fields import Map
-from meshd.config.model.gateway_api.annotations import GATEWAY_NAME, GATEWAY_SERVICE, OWN_PROXIES
+from meshd.config.model.gateway_api.annotations import GATEWAY_NAME, GATEWAY_SERVICE
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import GATEWAY, ProxyAttributes
 from meshd.config.model.replacement import (
@@ -83,13 +83,13 @@ def unserved_gateways(mesh: object, nodes: Nodes) -> UnservedGateways:
     names = {labels[GATEWAY_NAME] for labels in proxies if GATEWAY_NAME in labels}
     by_selector = grouped(
         (
-            Map({GATEWAY_NAME: each.annotations[GATEWAY_NAME]})
-            if OWN_PROXIES in each.annotations and each.gateway_api
+            Map({GATEWAY_NAME: each.parent.name})
+            if each.parent is not None and each.parent.is_dedicated
             else each.resource.selector,
             each,
         )
         for each in mesh.gateways
-        if GATEWAY_SERVICE not in each.annotations and each.annotations.get(GATEWAY_NAME) not in names
+        if GATEWAY_SERVICE not in each.annotations and (each.parent is None or each.parent.name not in names)
     )
     # The gateway in a pod may belong to another mesh.
     pods = (each.labels for each in nodes.documents if each.kind == "Pod")
