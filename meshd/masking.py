@@ -3,10 +3,11 @@
 A value is secret for one of three reasons:
 
 - Its name: the header, parameter, cookie, variable, flag or field is named like a credential (``is_secret_name``).
-- Its form: a private key, a JWT, a password hash, or the user information of a URL (``mask_text``).
+- Its form: a private key, a JWT, a password hash, or the user information of a URL (``mask_text``). In the path of a
+  request, also a random text (``mask_paths``).
 - Its place: a policy compares a header with it, or a field exists for secrets (``mask_data``).
 
-No other module has such rules. A sidecar loads this one at the first request with a query, not at its start.
+No other module has such rules. A sidecar loads this one at the first request that ``may_have_secret``.
 Clients choose many of these texts, so each expression must read a character only a few times.
 """
 
@@ -21,6 +22,8 @@ from typing import Any, Final
 from urllib.parse import quote, unquote
 
 import attrs
+
+from meshd.text import MIN_TOKEN_LENGTH, may_have_secret
 
 MASK: Final = "***"
 HIDDEN: Final = "(hidden-value)"
@@ -96,6 +99,75 @@ def compared_header(attribute: object) -> str:
     return match[1].lower() if match is not None and is_secret_if_compared(match[1]) else ""
 
 
+# The paths of requests. Those in the configuration stay readable: an issuer's URL often has a random name.
+
+PATH_WORDS: Final = (
+    "token", "secret", "password", "key", "session", "reset", "verify", "verification", "confirm", "confirmation",
+    "activate", "invite", "invitation", "shared?", "hook", "unsubscribe", "magic.?link", "/s",
+)  # fmt: skip
+"""After a segment that ends with one of these, hexadecimal text is a token. Elsewhere it is a hash or an ID."""
+ASSET_ENDINGS: Final = ("m?js", "css", "map", "wasm", "woff2?", "[ot]tf", "png", "jpe?g", "gif", "svg", "webp", "avif")
+"""Bundlers put a hash into the names of these files."""
+_GRPC_METHOD: Final = re.compile(r"(?:\w++://[^/]*+)?/(?>\w++\.)++[A-Z]\w*+/[A-Za-z]\w*+")
+_PATH: Final = re.compile(r"""(?:(?<![\w.:/=-])(?:\w++://[^/\s]*+)?/|\#)[^\s?]*+""")
+_UNUSUAL_SEGMENT: Final = re.compile(rf"(?<=[/#;])(?:[^/#;]{{{MIN_TOKEN_LENGTH},}}+|[^/#;=]*+=[^/#;]*+)")
+_LONG_TEXT: Final = re.compile(rf"(?a)[\w-]{{{MIN_TOKEN_LENGTH},}}+")
+_KNOWN_TOKEN: Final = re.compile(r"(?<![A-Za-z0-9])eyJ[\w-]{12}|\bmeshd(?:op)?1\.|\d(?::|%3[aA])AA[\w-]{30}")
+"""A JWT, meshd's own tokens, and that of a Telegram bot."""
+_ASSET: Final = re.compile(rf"\.(?:{'|'.join(ASSET_ENDINGS)})$")
+_AFTER_PATH_WORD: Final = re.compile(rf"(?i)(?:{'|'.join(PATH_WORDS)})s?/(?:(?:\d++|\w{{1,4}})/)?$")
+"""The ID of a user may come between, as in Django's ``/reset/MQ/TOKEN``."""
+_LETTERS_AND_DIGITS: Final = re.compile(rf"(?ai)(?<![a-z\d])(?=[a-z]*+\d)(?=\d*+[a-z])[a-z\d]{{{MIN_TOKEN_LENGTH}}}")
+_READABLE: Final = re.compile(
+    r"""(?x) (?<![^_-]) (?: [A-Z]?[a-z0-9]++ | [A-Z0-9]++ ) (?![^_-])   # the parts of a slug, a UUID or a hash
+    | (?=[A-Za-z][a-z]{0,3}(?<=[aeiouyAEIOUY])) [A-Za-z][a-z]{2,}+      # a word in camel case
+    | (?:By|Id|To|Of|In|On|Or|Is) (?![a-z]) | [_-]"""
+)
+MIN_RANDOM_CHARACTERS: Final = 8
+"""Characters outside of words. With this, 94 % of random texts of 15 letters and digits count, and 99 % from 20 on."""
+MAX_JUDGED_LENGTH: Final = 256
+"""Only so much of a long text is examined. Longer paths are not cached."""
+
+
+def mask_paths(text: str, names: Collection[str] = ()) -> str:
+    """A target, a URL, or a text with these, without the secrets in paths and fragments. ``names``: as in ``mask_url``."""
+
+    def mask_segment(match: re.Match[str]) -> str:
+        name, _, value = match[0].partition("=")
+        if value and (is_secret_name(name) or name.lower() in names) and not _has_token(name):
+            return f"{name}={MASK}"
+        before = match.string[max(0, match.start() - 40) : match.start()]
+        if _announces_token(before) and _LETTERS_AND_DIGITS.search(match[0]):
+            return MASK
+        return MASK if _has_token(match[0]) else match[0]
+
+    def mask_path(match: re.Match[str]) -> str:
+        return match[0] if _GRPC_METHOD.fullmatch(match[0]) else _UNUSUAL_SEGMENT.sub(mask_segment, match[0])
+
+    return _PATH.sub(mask_path, text)
+
+
+@lru_cache(maxsize=256)
+def _announces_token(before: str) -> bool:
+    return _AFTER_PATH_WORD.search(before) is not None
+
+
+def _has_token(segment: str) -> bool:
+    if segment.islower() and "." not in segment:
+        return False
+    if _KNOWN_TOKEN.search(segment):
+        return True
+    if _ASSET.search(segment):
+        return False
+    return any(_is_random(text[:MAX_JUDGED_LENGTH]) for text in _LONG_TEXT.findall(segment))
+
+
+def _is_random(text: str) -> bool:
+    """Whether small and capital letters alternate as they do not in names."""
+    count = len(_READABLE.sub("", text))
+    return count >= MIN_RANDOM_CHARACTERS and 3 * count >= len(text)
+
+
 # URLs and other texts.
 
 _USERINFO: Final = re.compile(r"(?<=//)[^/?#\s\"']+(?=@)")
@@ -155,10 +227,12 @@ def mask_url(text: str, names: Collection[str] = (), hide: Hide = _stars, depth:
         name, value = match.groups()
         if is_secret_name(name) or name.lower() in names:
             return f"{name}={hide(value)}"
-        if "=" in value or "%" in value:
+        if "=" in value or "%" in value or "/" in value:
             inner = unquote(value)
             # JSON, such as the variables of GraphQL.
             if '":' in inner and any(_assigned_secrets(_ASSIGNMENTS[0], inner.replace('":', '": '))):
+                return f"{name}={hide(value)}"
+            if "/" in inner and mask_paths(inner, names) != inner:
                 return f"{name}={hide(value)}"
             is_nested = "=" in inner or "@" in inner
             if is_nested and (depth == MAX_URL_DEPTH or mask_url(inner, names, depth=depth + 1) != inner):
@@ -172,32 +246,60 @@ def mask_url(text: str, names: Collection[str] = (), hide: Hide = _stars, depth:
 
 
 _PLAIN_PARAMETERS: Final = re.compile(
-    rb"([\w.\[\]-]{1,40}+)=(?>[^&;#=@%J\x22]++|(?<!ey)J|%(?!3[dD]|40|22))*+(?:&|\Z)|(?s:.+)"
+    rb"([\w.\[\]-]{1,40}+)=(?>[^&;#=@%J\x22/]++|(?<!ey)J|%(?!3[dD]|40|2[2fF]))*+(?:&|\Z)|(?s:.+)"
 )
 """Finds the names in a query, and an empty name if it has anything else that ``mask_url`` might change."""
 _PUBLIC_PARAMETERS: Final[set[bytes]] = set()
 MAX_PUBLIC_PARAMETERS: Final = 512
-_QUESTION_MARK: Final = ord("?")
+
+
+def mask_request_url(text: str, names: Collection[str] = ()) -> str:
+    """``mask_paths`` and ``mask_url``, for what a client has sent."""
+    return mask_url(mask_paths(text, names), names)
 
 
 def mask_target(target: bytes) -> bytes:
-    """``mask_url`` for the query of each logged request that has one. Most have the same few parameters."""
-    names = _PLAIN_PARAMETERS.findall(target, target.find(_QUESTION_MARK) + 1)
-    if _PUBLIC_PARAMETERS.issuperset(names):
+    """``mask_request_url`` for each logged request. Most have the same few paths and parameters.
+
+    Returns the same object if it has no secret.
+    """
+    path, separator, query = target.partition(b"?")
+    masked_path = None
+    if may_have_secret(path):
+        masked_path = _masked_path(path) if len(path) > MAX_JUDGED_LENGTH else _cached_masked_path(path)
+    masked_query = _masked_query(query) if query else None
+    if masked_path is None and masked_query is None:
         return target
-    path, _, query = target.decode("latin-1").partition("?")
+    return (masked_path or path) + separator + (masked_query or query)
+
+
+def _masked_path(path: bytes) -> bytes | None:
+    """None if it has no secret."""
+    text = path.decode("latin-1")
+    masked = _USERINFO.sub(MASK, mask_paths(text))
+    return None if masked == text else masked.encode("latin-1")
+
+
+_cached_masked_path: Final = lru_cache(maxsize=512)(_masked_path)
+
+
+def _masked_query(query: bytes) -> bytes | None:
+    """None if it has no secret."""
+    names = _PLAIN_PARAMETERS.findall(query)
+    if _PUBLIC_PARAMETERS.issuperset(names):
+        return None
     # Here, a quote does not end the URL.
-    query = query.replace('"', "%22")
-    masked = mask_url(f"?{query}")
-    if masked[1:] != query:
-        return f"{path}{masked}".encode("latin-1")
+    text = "?" + query.decode("latin-1").replace('"', "%22")
+    masked = mask_request_url(text)
+    if masked != text:
+        return masked[1:].encode("latin-1")
     if len(_PUBLIC_PARAMETERS) > MAX_PUBLIC_PARAMETERS:
         _PUBLIC_PARAMETERS.clear()
     for name in filter(None, names[:MAX_PUBLIC_PARAMETERS]):
         # This request may have had no value for it.
         if MASK not in mask_url(f"?{name.decode()}=x"):
             _PUBLIC_PARAMETERS.add(name)
-    return target
+    return None
 
 
 def mask_text(text: str, names: Collection[str] = (), hide: Hide = _stars) -> str:
@@ -238,7 +340,7 @@ def mask_header(name: str, value: str, names: Collection[str] = ()) -> str:
     """The value of a header of a request or response. ``names``: further secret headers and parameters."""
     if value and (is_secret_name(name) or name.lower() in names):
         return MASK
-    return mask_text(value, names)
+    return mask_text(mask_paths(value, names), names)
 
 
 def mask_set_header(name: str, value: str, hide: Hide = _stars) -> str:

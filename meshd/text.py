@@ -20,6 +20,22 @@ _BOM_AT_LINE_START = re.compile("^\ufeff", re.MULTILINE)
 _MAX_COMPARED_LENGTH = 80
 """The time of a comparison grows with the square of the length, so only the beginning of a name counts."""
 
+MIN_TOKEN_LENGTH = 15
+"""Shorter texts in a path are names and IDs. The share links of Nextcloud and Dropbox have this length."""
+_TOKEN_SHAPE = b"a" * MIN_TOKEN_LENGTH
+_ALPHANUMERIC = bytes(code for code in range(128) if chr(code).isalnum())
+_SHAPES = bytes.maketrans(_ALPHANUMERIC + b"_=@", b"a" * len(_ALPHANUMERIC) + b"-??")
+_QUESTION_MARK = ord("?")
+
+
+def may_have_secret(targets: bytes) -> bool:
+    """False if ``masking`` would change none of these request targets. A sidecar then need not load that module."""
+    shape = targets.translate(_SHAPES)
+    if _QUESTION_MARK in shape or shape.find(_TOKEN_SHAPE) >= 0:
+        return True
+    # Without capital letters, a text with hyphens is a slug or a UUID.
+    return not targets.islower() and shape.replace(b"-", b"a").find(_TOKEN_SHAPE) >= 0
+
 
 class NotText(ValueError):
     """The bytes are not valid text. ``position``: line and column of the first invalid byte."""

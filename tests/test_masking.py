@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import base64
 import json
+import random
 import time
 from urllib.parse import quote
 
@@ -21,12 +23,17 @@ from meshd.masking import (
     mask_file,
     mask_header,
     mask_output,
+    mask_paths,
     mask_quotes,
+    mask_request_url,
     mask_set_header,
     mask_target,
     mask_url,
     secrets_in,
 )
+from meshd.telemetry.calls.paths import fold_path
+from meshd.text import may_have_secret
+from tests.support.builders.secrets import PATHS, PUBLIC_PATHS, markers_in
 
 PEM = "-----BEGIN {0}PRIVATE KEY-----\nhush\nhush\n-----END {0}PRIVATE KEY-----"
 
@@ -197,10 +204,17 @@ def test_a_short_secret_is_masked_only_in_quotes() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("part", ["a=", "token=", 'token="', "?a=", "//a", "--a ", "' ", "cookie: ", "a_", "%253F"])
+@pytest.mark.parametrize(
+    "part",
+    [
+        *("a=", "token=", 'token="', "?a=", "//a", "--a ", "' ", "cookie: ", "a_", "%253F"),
+        *("a", "1", "aB", "a.", ";=", "#", " /", "a://", "/aaaaaaaaaaaaaa.", "/1111111111111111a", "1:AA"),
+    ],
+)
 def test_a_long_text_of_a_client_takes_little_time(part: str) -> None:
     text = part * (60_000 // len(part))
     started = time.process_time()
+    mask_target(f"/{text}".encode())
     mask_quotes(mask_url(mask_header("x-a", text)), ["a-long-secret"])
     assert time.process_time() - started < 1.0
 
@@ -241,7 +255,61 @@ PARTS += ["%22token%22%3A1"]
 @example(["a=a", "a=%3Ftoken%3da", "a=//a@a", "a=eyJabcdefgh"])
 def test_the_fast_path_for_targets_masks_the_same(queries: list[str]) -> None:
     for query in queries:
-        assert mask_target(f"/?{query}".encode()).decode() == mask_url(f"/?{query}")
+        assert mask_target(f"/?{query}".encode()).decode() == mask_request_url(f"/?{query}")
+
+
+SEGMENT_PARTS = ["/", "/", ";", "#", "=", "-", ".", "a", "Xq7L", "3f9a1c7e", "reset", "sid", "%2F", "?", "&"]
+
+
+@given(st.lists(st.sampled_from(SEGMENT_PARTS), max_size=14).map("".join))
+@example("Xq7L-Xq7LXq7L-Xq7L")
+@example("reset/3f9a1c7e3f9a1c7e")
+def test_the_quick_check_misses_no_secret(path: str) -> None:
+    target = f"/{path}"
+    if not may_have_secret(target.encode()):
+        assert mask_request_url(target) == target
+    if "?" not in target:
+        assert mask_target(target.encode()).decode() == mask_paths(target)
+
+
+@pytest.mark.parametrize(
+    ("target", "masked"),
+    [
+        ("/cart;jsessionid=8F2A/items;a=1?page=2", "/cart;jsessionid=***/items;a=1?page=2"),
+        ("/s/k3j4h5g6f7d8s9a/download?token=a&page=2", "/s/***/download?token=***&page=2"),
+        ("/email/verify/17/3f9a1c7e5b2d8f4a6c0e", "/email/verify/17/***"),
+        ("/a?next=/s/k3j4h5g6f7d8s9a&page=2", "/a?next=***&page=2"),
+        ("/a?next=/session&page=2", "/a?next=/session&page=2"),
+        ("/surveyJobResultsByRegion", "/surveyJobResultsByRegion"),
+    ],
+)
+def test_a_target_loses_only_its_secrets(target: str, masked: str) -> None:
+    assert mask_target(target.encode()).decode() == masked
+
+
+@pytest.mark.parametrize("path", PATHS)
+def test_a_path_loses_its_secret_everywhere(path: str) -> None:
+    assert not markers_in(mask_target(path.encode()))
+    assert not markers_in(mask_header("location", f"https://shop.test{path}"))
+    assert not markers_in(mask_request_url(f'no route for "GET {path}"'))
+    assert not markers_in(fold_path(path))
+
+
+@pytest.mark.parametrize("path", PUBLIC_PATHS)
+def test_an_ordinary_path_stays(path: str) -> None:
+    assert mask_header("referer", f"https://shop.test{path}") == f"https://shop.test{path}"
+    assert mask_target(path.encode()) == path.encode()
+
+
+def test_nearly_all_random_tokens_are_recognized() -> None:
+    generator = random.Random(0)
+    tokens = [base64.urlsafe_b64encode(generator.randbytes(18)).decode() for _ in range(500)]
+    assert sum(token in mask_paths(f"/a/{token}") for token in tokens) <= 5
+
+
+def test_the_url_of_an_issuer_stays_in_the_configuration() -> None:
+    rule = {"issuer": "https://login.test/oauth2/aus1a2B3c4D5e6F7g8h9"}
+    assert mask_data(rule) == rule
 
 
 @pytest.mark.parametrize("data", [{"password": "$uperSecret1"}, {"name": "one", "type": "two", "value": "${THREE}"}])

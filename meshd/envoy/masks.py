@@ -1,7 +1,8 @@
 """The rules of ``masking.py`` as CEL expressions, for Envoy's access logs and spans. Pure.
 
-Envoy's CEL has no loops and no replacement of all matches. So a query with a secret parameter is masked as a whole.
-The expressions for ``matches`` are compiled once, and run only for a value with a query.
+Envoy's CEL has no loops and no replacement of all matches. So a query with a secret parameter is masked as a whole,
+and a path with a secret ends after its plain segments. The expressions for ``matches`` are compiled once. An ordinary
+path needs two of them.
 """
 
 from __future__ import annotations
@@ -9,8 +10,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from meshd.masking import MASK, NAME_ENDINGS, NAME_PARTS, is_secret_name
+from meshd.masking import ASSET_ENDINGS, MASK, NAME_ENDINGS, NAME_PARTS, PATH_WORDS, is_secret_name
 from meshd.telemetry.logs.operators import PATH_HEADERS, PUBLIC_HEADERS
+from meshd.text import MIN_TOKEN_LENGTH
 
 MAX_PATTERN_LENGTH: Final = 36
 """Characters of the words in one expression. Envoy's CEL accepts a program of RE2 with at most 100 instructions."""
@@ -22,10 +24,10 @@ _MAPS: Final = {
 _PATH_SOURCES: Final = {"PATH": ":path", "ORIG": "x-envoy-original-path"}
 
 
-def _alternatives(words: Sequence[str]) -> Iterator[str]:
+def _alternatives(words: Sequence[str], max_length: int = MAX_PATTERN_LENGTH) -> Iterator[str]:
     group: list[str] = []
     for word in words:
-        if len("|".join((*group, word))) > MAX_PATTERN_LENGTH:
+        if len("|".join((*group, word))) > max_length:
             yield "|".join(group)
             group = []
         group.append(word)
@@ -44,15 +46,52 @@ _SECRET_QUERIES: Final = (
 )
 _CREDENTIAL_FORMS: Final = r"eyJ|//[^/]*@|(?i:bearer|basic) |#\C*="
 
+# These also find a path in a parameter, whose slashes are escaped.
+_SLASH: Final = r"(?:/|\x252f)"
+_MAY_HAVE_TOKEN: Final = rf"[-0-9A-z]{{{MIN_TOKEN_LENGTH}}}"
+_ALTERNATION: Final = r"(?:[A-Z][a-z][A-Z\d]|[a-z][A-Z][A-Z\d]|\d[a-z]+[A-Z]|[A-Z]\d+[a-z])[-0-9A-Z_a-z]*"
+"""A change between small letters, capitals and digits that words do not have. RE2 cannot count them, so two decide."""
+_RANDOM: Final = rf"(?:^[^?]*[/#]|\x252[fF]|=/|#)[^/?&]*{_ALTERNATION}{_ALTERNATION}"
+_TOKENS: Final = (
+    rf"{_RANDOM}(?:[^.\w-]|$)",
+    r"[^A-Za-z]eyJ|meshd(?:op)?1\.|\d(?::|\x253A)AA",
+    *(
+        rf"(?i:{words})s?{_SLASH}(?:(?:\d+|[0-z]{{1,4}})/)?[-0-9A-z]*\d[A-Za-z][0-9A-Za-z]{{11}}"
+        for words in _alternatives(PATH_WORDS, 24)
+    ),
+)
+_ASSET: Final = rf"\.(?:{'|'.join(ASSET_ENDINGS)})(?:\?|$)"
+_GRPC_METHOD: Final = r"^(?:\w+://[^/]*)?/(?:\w+\.)+[A-Z]\w*/[A-Za-z]\w*$"
+_PATH_PARAMETER: Final = r"^[^?]*[=@]"
+_SECRET_PATH_PARAMETERS: Final = (
+    r"^[^?]*//[^/?]*@",
+    *(rf"(?i)^[^?]*(?:{words})[\w.-]*=" for words in _alternatives(NAME_PARTS)),
+    *(rf"(?i)^[^?]*(?:{words})\d*=" for words in _alternatives(NAME_ENDINGS)),
+)
+_PLAIN_START: Final = r"^((?:\w+://[^/@]*)?(?:/(?:[a-z_.-]*|v?\d+|(?:[0-9a-f]+-){4}[0-9a-f]+))*[/;?#]|)"
+"""Words, numbers and UUIDs."""
+
+
+def _matches_any(value: str, patterns: Sequence[str]) -> str:
+    return " || ".join(f"{value}.matches(r'{pattern}')" for pattern in patterns)
+
+
+def _has_secret_path(value: str) -> str:
+    is_random_file = rf"{value}.matches(r'{_RANDOM}\.') && !{value}.matches(r'{_ASSET}')"
+    has_token = f"{value}.matches(r'{_MAY_HAVE_TOKEN}') && ({_matches_any(value, _TOKENS)} || {is_random_file})"
+    has_parameter = f"{value}.matches(r'{_PATH_PARAMETER}')"
+    return f"{has_token} && !{value}.matches(r'{_GRPC_METHOD}') || {has_parameter} && ({_matches_any(value, _SECRET_PATH_PARAMETERS)})"
+
 
 def masked_expression(operator: str, argument: str) -> str:
     """The expression for the value of a format's operator without secrets; "" if the value has none."""
     if operator in ("QUERY_PARAM", "ENVIRONMENT"):
         return f"'{MASK}'" if is_secret_name(argument) else ""
-    if operator == "PATH" and not argument.startswith("NQ"):
+    has_query = operator != "REQ_WITHOUT_QUERY" and not (operator == "PATH" and argument.startswith("NQ"))
+    if operator == "PATH":
         operator, argument = "REQ", _PATH_SOURCES.get(argument.partition(":")[2], "x-envoy-original-path?:path")
     names = argument.lower().split("?", 1)
-    if operator == "REQ_WITHOUT_QUERY" and any(map(is_secret_name, names)):
+    if operator == "REQ_WITHOUT_QUERY":
         operator = "REQ"
     if operator not in _MAPS or PUBLIC_HEADERS.issuperset(names) or not set(argument).isdisjoint("'\\"):
         return ""
@@ -63,9 +102,12 @@ def masked_expression(operator: str, argument: str) -> str:
     if any(map(is_secret_name, names)):
         # Without the header, the expression fails, and Envoy logs no value.
         return f"{value} == '' ? '' : '{MASK}'"
-    has_secret = " || ".join(f"{value}.matches(r'{pattern}')" for pattern in _SECRET_QUERIES)
-    without_query = rf"re.extract({value}, r'^([^?]*)', r'\1?{MASK}')"
-    masked = f"{value}.contains('?') && ({has_secret}) ? {without_query} : {value}"
+    drops_query, rest = f"{value}.contains('?')", ""
+    if has_query:
+        drops_query, rest = f"{drops_query} && ({_matches_any(value, _SECRET_QUERIES)})", f"?{MASK}"
+    without_query = rf"re.extract({value}, r'^([^?]*)', r'\1{rest}')"
+    plain_start = rf"re.extract({value}, r'{_PLAIN_START}', r'\1{MASK}')"
+    masked = f"{_has_secret_path(value)} ? {plain_start} : {drops_query} ? {without_query} : {value}"
     if PATH_HEADERS.issuperset(names):
         return masked
     return f"{value}.matches(r'{_CREDENTIAL_FORMS}') ? '{MASK}' : {masked}"

@@ -11,7 +11,7 @@ import attrs
 from meshd.analysis.explain.decision import Decision
 from meshd.analysis.explain.hops import Explanation, Hop
 from meshd.config.model.mesh import Mesh
-from meshd.masking import mask_header, mask_quotes, mask_set_header, mask_text, mask_url, secret_names_in
+from meshd.masking import mask_header, mask_quotes, mask_request_url, mask_set_header, mask_text, secret_names_in
 from meshd.protocol.snapshot.matches import HeaderOperations
 
 Pairs = tuple[tuple[str, str], ...]
@@ -38,7 +38,8 @@ def masked_explanation(explanation: Explanation, names: Collection[str]) -> Expl
 
 
 def _masked_hop(hop: Hop, names: Collection[str], secrets: Collection[str]) -> Hop:
-    call = attrs.evolve(hop.call, target=mask_url(hop.call.target, names), headers=_masked(hop.call.headers, names))
+    target = mask_request_url(hop.call.target, names)
+    call = attrs.evolve(hop.call, target=target, headers=_masked(hop.call.headers, names))
     return attrs.evolve(hop, call=call, decision=_masked_decision(hop.decision, names, secrets))
 
 
@@ -50,7 +51,7 @@ def _masked_decision(decision: Decision, names: Collection[str], secrets: Collec
     def mask(text: str) -> str:
         parts = re.split(f"({public_parts})", text) if public and secrets else [text]
         masked = (part if part in public else mask_quotes(part, secrets, within_names=False) for part in parts)
-        return mask_url("".join(masked), names)
+        return mask_request_url("".join(masked), names)
 
     response = decision.response_headers
     changes = (response.set, response.add, response.set_if_present, response.add_if_absent)

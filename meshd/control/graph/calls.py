@@ -25,13 +25,14 @@ from meshd.control.registry.status import Node
 from meshd.control.state.files import UnreadableState, read_state, set_aside
 from meshd.disk import files
 from meshd.errors import ConfigError
-from meshd.masking import mask_header
+from meshd.masking import mask_header, mask_paths
 from meshd.net.writes import run_write
 from meshd.protocol.messages.calls import CallKind, CallReport, ComparedNames, RecordedCalls, RecordedCallsResponse
 from meshd.protocol.messages.evaluation import TrafficRequest, TrafficResponse
 from meshd.protocol.messages.operator import MAX_UPLOAD_SIZE
 from meshd.protocol.messages.proxy import read, write
 from meshd.telemetry.calls.history import CallRecord, SavedCalls, dump_entries, restore
+from meshd.telemetry.calls.paths import fold_path
 from meshd.text import format_count
 from meshd.unknown import Unknown
 
@@ -204,10 +205,12 @@ class RecordedCallsApi:
 
 def _masked(calls: RecordedCalls, secrets: Sequence[str]) -> RecordedCalls:
     """The record keeps the true values, because `meshd diff --traffic` evaluates policies with them."""
-    if not calls.kind.headers:
+    # A record is kept for weeks, so it may have paths from before a rule for secrets.
+    path = calls.kind.path if mask_paths(calls.kind.path) == calls.kind.path else fold_path(calls.kind.path)
+    if not calls.kind.headers and path == calls.kind.path:
         return calls
     headers = tuple((name, mask_header(name, value, secrets)) for name, value in calls.kind.headers)
-    return attrs.evolve(calls, kind=attrs.evolve(calls.kind, headers=headers))
+    return attrs.evolve(calls, kind=attrs.evolve(calls.kind, path=path, headers=headers))
 
 
 async def _collect_in_slices(items: Iterator[T]) -> list[T]:

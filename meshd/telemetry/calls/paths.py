@@ -1,7 +1,7 @@
 """Folds the variable parts of paths, so that ``/orders/17`` and ``/orders/18`` are one kind of call: ``/orders/*``. Pure.
 
 Only the form of a segment decides, so all proxies fold a path in the same way. Numbers, dates, UUIDs, hashes, long
-tokens and e-mail addresses are variable. Names, versions such as ``v1``, and methods of gRPC stay.
+tokens, e-mail addresses and secrets are variable. Names, versions such as ``v1``, and methods of gRPC stay.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ import re
 from typing import Final
 
 from meshd.protocol.messages.calls import ANY_PATH, MAX_TEXT_LENGTH
+from meshd.text import may_have_secret
 
 PLACEHOLDER: Final = "*"
 """Stands for one variable segment."""
@@ -42,10 +43,19 @@ def fold_path(path: str) -> str:
     if not path.startswith("/"):
         # The target of OPTIONS * and CONNECT.
         return path if path == ANY_PATH else ""
-    folded = "/".join([fold_value(segment) for segment in path.split("/")])
+    folded = "/".join([fold_value(segment) for segment in _without_secrets(path).split("/")])
     if PLACEHOLDER in folded and _OTHER_CHARACTER.search(path):
         return ANY_PATH
     return folded if len(folded) <= MAX_TEXT_LENGTH and folded.isprintable() else ANY_PATH
+
+
+def _without_secrets(path: str) -> str:
+    if not may_have_secret(path.encode("ascii", "replace")):
+        return path
+    # Most sidecars never see such a path.
+    from meshd.masking import mask_paths
+
+    return mask_paths(path)
 
 
 def fold_value(text: str) -> str:

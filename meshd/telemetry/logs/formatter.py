@@ -31,18 +31,15 @@ from meshd.telemetry.logs.operators import (
     load_masking,
     parse_format,
 )
-from meshd.text import parse_json
+from meshd.text import may_have_secret, parse_json
 
 if TYPE_CHECKING:
     from meshd.telemetry.logs.writer import LogWriter
 
 
-_SAFE_CHARACTERS: Final = bytes(character for character in range(0x20, 0x7F) if character not in b'"\\?')
-_QUESTION_MARK: Final = ord("?")
+_SAFE_CHARACTERS: Final = bytes(character for character in range(0x20, 0x7F) if character not in b'"\\')
 _LINE_DELIMITERS: Final = b'"' * 14 + b"\n"
-"""The remaining characters of a line without unusual values, after the usual characters are removed.
-
-A question mark counts as unusual, so the same search finds the lines with a query, which may have a secret."""
+"""The remaining characters of a line without unusual values, after the usual characters are removed."""
 
 
 Renderer = Callable[[Exchange, float, float], bytes]
@@ -84,10 +81,8 @@ class IstioLine:
                 rendered.append(exchange)
         finally:
             unusual, expected = b"".join(unchecked).translate(None, _SAFE_CHARACTERS), _LINE_DELIMITERS * len(unchecked)
+            _mask_targets(rendered, unchecked)
             if unusual == expected:
-                lines += unchecked
-            elif unusual.replace(b"?", b"") == expected:
-                _mask_queries(rendered, unchecked)
                 lines += unchecked
             else:
                 self._add_checked(rendered, unchecked, epoch, lines)
@@ -125,11 +120,13 @@ class IstioLine:
         )  # fmt: skip
 
 
-def _mask_queries(exchanges: list[Exchange], lines: list[bytes]) -> None:
+def _mask_targets(exchanges: list[Exchange], lines: list[bytes]) -> None:
+    targets = [exchange.original_path or exchange.request.target for exchange in exchanges]
+    if not may_have_secret(b" ".join(targets)):
+        return
     mask_target = load_masking().mask_target
-    for index, exchange in enumerate(exchanges):
-        target = exchange.original_path or exchange.request.target
-        if _QUESTION_MARK in target and (masked := mask_target(target)) is not target:
+    for index, target in enumerate(targets):
+        if (masked := mask_target(target)) is not target:
             lines[index] = lines[index].replace(b" %b " % target, b" %b " % masked, 1)
 
 

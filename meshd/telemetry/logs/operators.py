@@ -23,6 +23,7 @@ import attrs
 from meshd.errors import ConfigError, ResponseFlag
 from meshd.net.address import Address
 from meshd.request.exchange import Exchange, client_address
+from meshd.text import may_have_secret
 
 
 def clock() -> Callable[[float], str]:
@@ -226,13 +227,12 @@ def _service_time(exchange: Exchange) -> bytes | None:
 
 @cache
 def load_masking() -> ModuleType:
-    """The module ``masking``. A sidecar needs it only for a query, or for a format with further headers."""
+    """The module ``masking``. A sidecar needs it only for unusual targets, or for a format with further headers."""
     from meshd import masking
 
     return masking
 
 
-_QUESTION_MARK = ord("?")
 PATH_HEADERS = frozenset({":path", "x-envoy-original-path"})
 PUBLIC_HEADERS = frozenset(
     {":method", ":authority", ":scheme", "host", "user-agent", "x-forwarded-for", "x-request-id"}
@@ -244,7 +244,7 @@ PUBLIC_HEADERS = frozenset(
 def mask_value(name: str, value: bytes) -> bytes:
     """The value of a header, or a path, for a log or a trace. ``name`` is in lower case."""
     if name in PATH_HEADERS:
-        masked: bytes = load_masking().mask_target(value) if _QUESTION_MARK in value else value
+        masked: bytes = load_masking().mask_target(value) if may_have_secret(value) else value
         return masked
     if name in PUBLIC_HEADERS:
         return value
@@ -265,13 +265,13 @@ def _logged_header(read: Callable[[str], Bytes]) -> Factory:
     def factory(argument: str) -> Value:
         if not PATH_HEADERS.issuperset(argument.lower().split("?")):
             return masked(argument)
-        # Every default format has the path, so one without a query must need no further call.
-        return _header(read, masks_query=True)(argument)
+        # Every default format has the path, so it gets the shortest way.
+        return _header(read, is_target=True)(argument)
 
     return factory
 
 
-def _header(read: Callable[[str], Bytes], *, masks_query: bool = False) -> Factory:
+def _header(read: Callable[[str], Bytes], *, is_target: bool = False) -> Factory:
     """``REQ(NAME)`` or ``REQ(NAME?OTHER)``."""
 
     def factory(argument: str) -> Value:
@@ -283,7 +283,7 @@ def _header(read: Callable[[str], Bytes], *, masks_query: bool = False) -> Facto
 
         def value(exchange: Exchange, _now: float, _wall: float) -> Scalar:
             found = main(exchange) or other(exchange)
-            if masks_query and found and _QUESTION_MARK in found:
+            if is_target and found and may_have_secret(found):
                 found = load_masking().mask_target(found)
             return found.decode("utf-8", "surrogateescape") if found else None
 
@@ -333,7 +333,7 @@ def _reason(exchange: Exchange, _now: float, _wall: float) -> str:
     masking = load_masking()
     headers = ((name.decode("latin-1"), value.decode("latin-1")) for name, value in exchange.request.headers.items())
     secrets = [value for name, value in headers if masking.is_secret_name(name)]
-    return str(masking.mask_url(masking.mask_quotes(exchange.reason, secrets)))
+    return str(masking.mask_request_url(masking.mask_quotes(exchange.reason, secrets)))
 
 
 def _grpc_status(argument: str) -> Value:
@@ -419,7 +419,7 @@ def _path(argument: str) -> Value:
     headers = {"ORIG": "x-envoy-original-path", "PATH": ":path", "ORIG_OR_PATH": "x-envoy-original-path?:path"}
     if query not in ("", "WQ", "NQ") or (source and source not in headers):
         raise ConfigError(f"%PATH({argument})% is not supported: expected WQ or NQ, then one of {', '.join(headers)}")
-    return (partial(_without_query, _header) if query == "NQ" else _logged_header(_request_header))(
+    return (partial(_without_query, _logged_header) if query == "NQ" else _logged_header(_request_header))(
         headers[source or "ORIG_OR_PATH"]
     )
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from functools import partial
 from itertools import islice
 from typing import Any, Final
 from urllib.parse import unquote
@@ -16,7 +15,7 @@ from urllib.parse import unquote
 import attrs
 
 from meshd.errors import ConfigError
-from meshd.masking import mask_header, mask_quotes, mask_text, mask_url, secret_names_in
+from meshd.masking import mask_header, mask_paths, mask_quotes, mask_request_url, mask_text, secret_names_in
 from meshd.net.http.headers import WEBSOCKET
 from meshd.net.http.validation import may_upgrade
 from meshd.protocol.snapshot.root import Snapshot
@@ -124,9 +123,9 @@ def _records(recorder: Recorder, selection: RecordFilter, offset: float) -> Iter
             if record["id"].startswith(selection.id) or record["trace"].startswith(selection.id):
                 if selection.id and not entry.reason and is_application_error(entry):
                     # Only `meshd why` needs this search.
-                    record["reason"] = mask_text(application_reason(entry, entries(recorder)))
+                    record["reason"] = mask_text(mask_paths(application_reason(entry, entries(recorder))))
                 elif selection.id and not entry.reason and is_unanswered(entry):
-                    record["reason"] = mask_text(unanswered_reason(entry, entries(recorder)))
+                    record["reason"] = mask_text(mask_paths(unanswered_reason(entry, entries(recorder))))
                 if selection.id and entry.dropped_upgrade:
                     record["reason"] = "; ".join(filter(None, (_upgrade_reason(entry), record["reason"])))
                 count += 1
@@ -159,7 +158,7 @@ def _matches(entry: Entry, selection: RecordFilter, secret_names: frozenset[str]
     if not selection.path:
         return True
     # Otherwise, searches for longer and longer beginnings would reveal a masked value.
-    path = mask_url(decode_text(entry.original_path or entry.target), secret_names)
+    path = mask_request_url(decode_text(entry.original_path or entry.target), secret_names)
     # Clients differ in which characters they encode, and in the case of the digits.
     return bool(entry.method) and (path.startswith(selection.path) or unquote(path).startswith(unquote(selection.path)))
 
@@ -168,7 +167,10 @@ def _record(entry: Entry, offset: float, started: str, secret_names: frozenset[s
     connection, route, peer = entry.connection, entry.route, entry.downstream_peer
     names = secret_names.union(decode_text(name).lower() for name in entry.secrets)
     request, secrets = _headers(entry.request_headers, names)
-    mask = partial(mask_text, names=names)
+
+    def mask(text: str) -> str:
+        return mask_text(mask_paths(text, names), names)
+
     origin = route.origin if route is not None else Origin()
     return {
         "number": entry.number,

@@ -39,6 +39,8 @@ from tests.support.builders.exchanges import finished
 from tests.support.builders.secrets import (
     HEADERS,
     LOG_FORMAT,
+    PATHS,
+    PUBLIC_PATHS,
     REQUESTS,
     configuration,
     markers_in,
@@ -53,6 +55,7 @@ from tests.support.servers.envoy import translated
 __all__ = ["open_shop"]
 
 SAMPLE = (REQUESTS[0], *REQUESTS[-12:])
+IN_PATHS = REQUESTS[-14 - len(PATHS) : -12]
 CHANGED = {
     "name": "changed.yaml",
     "text": configuration().replace("hushentries", "hushnew").replace("hushhash", "hushnewh"),
@@ -102,7 +105,7 @@ async def run_mesh(mesh: Mesh, open_shop: Open) -> None:
     await mesh.sleep(2 * NAME_SEARCH_INTERVAL)
     statuses = set()
     # The other queries differ only for ``mask_url``, which the tests of the logs check.
-    for target, headers in SAMPLE:
+    for target, headers in (*IN_PATHS, *SAMPLE):
         statuses.add((await mesh.call(gateway, f"GET http://shop.test:8080{target}", headers=headers)).status)
     assert statuses >= {200, 301, 401, 403, 429}
     # Proxies report their calls in this time.
@@ -250,6 +253,7 @@ def test_no_access_log_has_a_secret(settings: AccessLog, detail: str) -> None:
     assert not markers_in(b"".join(lines))
     assert b"/open?page=2&access_token=***&last=1" in lines[0]
     assert b"/last?page=2" in lines[-1]
+    assert not [path for path in PUBLIC_PATHS if path.encode() not in b"".join(lines)]
 
 
 def test_a_batch_of_lines_is_the_same_as_single_lines() -> None:

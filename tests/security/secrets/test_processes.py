@@ -15,7 +15,7 @@ import pytest
 import typer.main
 
 from meshd.cli.commands import COMMANDS, build_application
-from tests.support.builders.secrets import REQUESTS, configuration, markers_in, open_files_with_markers
+from tests.support.builders.secrets import PUBLIC_PATHS, REQUESTS, configuration, markers_in, open_files_with_markers
 from tests.support.servers.envoy import envoy_path
 from tests.support.system.http import Handler, ThreadedServer, get
 from tests.support.system.programs import FREE_PORTS, ONLY_ADMIN, Program, finished, running, running_control, until
@@ -194,6 +194,7 @@ def test_no_output_of_real_processes_has_a_secret(tmp_path: Path, mode: str, mon
         outputs |= {each.name: report.extractfile(each).read().decode() for each in report if each.isfile()}
     leaks = {name: sorted(markers) for name, text in outputs.items() if (markers := markers_in(text))}
     assert not leaks, json.dumps(leaks)
+    assert not [(str(log), path) for log in logs for path in PUBLIC_PATHS if path not in outputs[str(log)]]
     assert not open_files_with_markers(tmp_path)
     if mode == "meshd":
         assert "hushset" in "".join(path.read_text() for path in (tmp_path / "store").rglob("*.yaml"))

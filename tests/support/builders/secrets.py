@@ -1,6 +1,7 @@
 """A configuration and requests with a marker in each place for a secret.
 
-A marker is a plain word, so meshd can recognize it only by its place. Each one is different, so a failure names its source.
+A marker is a plain word, so meshd can recognize it only by its place. Only in a path does it have the form of a token.
+Each one is different, so a failure names its source.
 """
 
 from __future__ import annotations
@@ -8,6 +9,7 @@ from __future__ import annotations
 import re
 import stat
 from pathlib import Path
+from urllib.parse import quote
 
 from meshd.masking import NAME_ENDINGS, NAME_PARTS
 
@@ -33,6 +35,29 @@ QUERIES = (
     "page=2&next=https%3A%2F%2Fann%3Ahushescapeduser%40shop.test",
     "page=2&t=eyJhbGciOiJub25lIn0.hushjwt.",
 )
+PATHS = (
+    "/verify/eyJhbGciOiJub25lIn0.hushpathjwt.",
+    "/cart;jsessionid=hushmatrix",
+    "/cart;a=1;sid=hushsid/items?page=2",
+    "/fetch/https://ann:hushpathuser@shop.test/a",
+    "/feed/token=hushsegment/all",
+    "/bot123456789:AAhushbotQkVxWmZpLrTyBnHcJdKfGsXqEw/sendMessage",
+    "/services/T024BE7LD/B01J8ZK3Q/hushslackXq7Lm2ZpRtVwKbN",
+    "/files/hushshareQxKvWmZpLrTyBn",
+    "/calendar/hushfeedXq7Lm2Zp9Rt4VwKb.ics",
+    "/reset-password/hush3f9a1c7e5b2d8f4a6c0e",
+    "/reset/MQ/c7x2-hush4e1b9d3f7a5c2e8b6d/",
+)
+PUBLIC_PATHS = (
+    "/orders/123e4567-e89b-12d3-a456-426614174000/items/1234567890123456",
+    "/invite/1a2b3c4d-5e6f-4a1b-8c2d-3e4f5a6b7c8d",
+    "/blog/2026-10-ways-to-reset-a-password-in-Django-5",
+    "/assets/vendor-react-dom-BxK3a9Zq.js",
+    "/shop/commit/3f9a1c7e5b2d8f4a6c0e3f9a1c7e5b2d8f4a6c0e",
+    "/shop.v1.CheckoutService/ListOAuth2ClientsByUser",
+    "/map;lat=48;lon=11",
+)
+"""They look a little like secrets, and must stay searchable."""
 HEADERS = {
     **{name.lower(): f"hushheader{index}" for index, name in enumerate(NAMES) if "_" not in name},
     "authorization": "Bearer hushbearer",
@@ -45,6 +70,9 @@ HEADERS = {
 }
 REQUESTS = (
     *((f"/open?{query}", {"referer": f"http://shop.test/?{query}"}) for query in QUERIES),
+    *((path, {"referer": f"http://shop.test{path}"}) for path in (*PUBLIC_PATHS, *PATHS)),
+    (f"/open?next={quote(PATHS[7], safe='')}", {"referer": f"http://shop.test/open?next={PATHS[9]}"}),
+    (f"/moved{PATHS[7]}", {"referer": "http://shop.test/open?a=1#/hushanchorXq7Lm2ZpRtVwKbN"}),
     *((f"/{path}?token=hushtarget", HEADERS) for path in ("open", "partner", "list", "moved", "old", "a", "b", "c")),
     ("/admin", {"authorization": "Basic hushbasic"}),
     ("/partner", {"x-partner": "hushwrong"}),
@@ -53,7 +81,7 @@ REQUESTS = (
 )
 """The targets and headers. The last request shows that an output is complete, and keeps what is no secret."""
 LOG_FORMAT = (
-    "%REQ(:PATH)% %PATH% %PATH(WQ:ORIG_OR_PATH)% %REQ(REFERER)% %REQ(AUTHORIZATION)% %REQUEST_HEADER(COOKIE)% "
+    "%REQ(:PATH)% %PATH% %PATH(NQ)% %REQ_WITHOUT_QUERY(REFERER)% %PATH(WQ:ORIG_OR_PATH)% %REQ(REFERER)% %REQ(AUTHORIZATION)% %REQUEST_HEADER(COOKIE)% "
     "%REQ(X-NONE?X-API-KEY)% %REQ(X-API-KEY):6% %QUERY_PARAM(token)% %ENVIRONMENT(SHOP_TOKEN)% %RESP(LOCATION)% %RESP(SET-COOKIE)%"
 )
 
