@@ -30,11 +30,12 @@ from meshd.envoy.unsupported import check_server_names
 from meshd.envoy.upgrades import http1_copy, with_upgrade_routes
 from meshd.envoy.values import Json, typed
 from meshd.envoy.withdrawals import with_refusals
-from meshd.protocol.snapshot.chains import VIRTUAL_OUTBOUND_IPV6
+from meshd.protocol.snapshot.addresses import canonical_ip
+from meshd.protocol.snapshot.chains import VIRTUAL_OUTBOUND_IPV6, is_any_address
 from meshd.protocol.snapshot.cluster import Cluster, Endpoint, EndpointGroup, Peer, RemoteNetwork
-from meshd.protocol.snapshot.differences import Difference
+from meshd.protocol.snapshot.differences import Difference, ReportDifference
 from meshd.protocol.snapshot.filters import FilterSpec
-from meshd.protocol.snapshot.listener import FilterChain
+from meshd.protocol.snapshot.listener import FilterChain, Listener
 from meshd.protocol.snapshot.names import HTTP1_SUFFIX, VIRTUAL_OUTBOUND
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import Route
@@ -144,7 +145,7 @@ class Translator:
             ConfigError: Envoy does not support a security feature of the snapshot.
         """
         self._current = {}
-        snapshot = attrs.evolve(snapshot, listeners=addressed_listeners(snapshot))
+        snapshot = attrs.evolve(snapshot, listeners=_distinct_listeners(snapshot, addresses, context.report))
         if authorizers := authorizer_clusters(all_filters(snapshot), context.clusters):
             context = attrs.evolve(context, clusters={**context.clusters, **authorizers})
             snapshot = attrs.evolve(snapshot, clusters=tuple(context.clusters.values()))
@@ -302,6 +303,29 @@ def all_filters(snapshot: Snapshot) -> list[FilterSpec]:
         for route in host.routes:
             filters += route.filters
     return filters
+
+
+def _distinct_listeners(
+    snapshot: Snapshot, addresses: Mapping[str, tuple[str, int]], report: ReportDifference
+) -> tuple[Listener, ...]:
+    """The listeners for Envoy, without those for calls to an address at which the proxy itself listens.
+
+    Envoy accepts one listener for each address, also if it has no socket. Any namespace can declare a service with
+    such a port, and its listener must not displace the proxy's own.
+    """
+
+    def address_key(host: str, port: int) -> tuple[str, int]:
+        return "" if not host or is_any_address(host) else canonical_ip(host), port
+
+    own = {address_key(host, port) for host, port in addresses.values()}
+    listeners = []
+    for spec in addressed_listeners(snapshot):
+        if spec.bound or address_key(spec.host, spec.port) not in own:
+            listeners.append(spec)
+            continue
+        problem = f"Envoy cannot route captured calls to port {spec.port} of a service, because it listens there itself"
+        report(Difference(problem, "give the service another port", f"listener {spec.name}"))
+    return tuple(listeners)
 
 
 def _own_ports(snapshot: Snapshot, addresses: Mapping[str, tuple[str, int]]) -> Iterator[tuple[Cluster, EndpointGroup]]:

@@ -10,11 +10,14 @@ import pytest
 
 import meshd.config
 from meshd.config.model.proxy import ProxyAttributes
+from meshd.envoy.resources import LISTENERS
+from meshd.protocol.snapshot.names import VIRTUAL_INBOUND, VIRTUAL_OUTBOUND
 from meshd.protocol.snapshot.root import Snapshot
 from tests.support.builders.compiled import GATEWAY, compiled
 from tests.support.builders.documents import problem_lines
 from tests.support.builders.gateway_api import route, secret
 from tests.support.builders.resources import resource
+from tests.support.servers.envoy import translated
 
 API = "gateway.networking.k8s.io/v1"
 PORTS = "[{port: 80, name: http}, {port: 443, name: tls}, {port: 5432, name: tcp}]"
@@ -178,3 +181,17 @@ def test_no_resource_can_name_the_key_of_another_namespace(kind: str, spec: str)
     [error] = errors("shop")
     assert "is in another namespace" in error
     assert not errors("lab")
+
+
+@pytest.mark.parametrize("addresses", [[], ["127.0.0.1"]])
+def test_a_service_with_a_port_of_envoy_does_not_displace_its_listeners(addresses: list[str]) -> None:
+    bound = {VIRTUAL_INBOUND: ("", 16006), VIRTUAL_OUTBOUND: ("127.0.0.1", 16001)}
+    ports = [{"number": number, "name": f"tcp-{number}", "protocol": "TCP"} for number in (16006, 16001, 16002)]
+    spec = {"hosts": ["a.test"], "addresses": addresses, "ports": ports, "resolution": "DNS"}
+    snapshot = sidecar(resource("ServiceEntry", "a", spec, namespace="lab"), "shop")
+    listeners = json.loads(translated(snapshot, "/run", addresses=bound).others[LISTENERS].body)["resources"]
+    sockets = [listener["address"]["socket_address"] for listener in listeners]
+    places = [(each["address"].replace("::", "0.0.0.0"), each["port_value"]) for each in sockets]
+    assert len(set(places)) == len(places)
+    assert bound.keys() <= {listener["name"] for listener in listeners}
+    assert 16002 in {port for _, port in places}

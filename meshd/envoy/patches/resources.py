@@ -22,7 +22,6 @@ from meshd.envoy.patches.upgrades import restrict_chain_upgrades, restrict_route
 from meshd.envoy.resources import FILTERS, LISTENERS, Resource, Resources, discovery_response, encode_resource
 from meshd.envoy.values import Json, get
 from meshd.errors import ConfigError
-from meshd.protocol.snapshot.chains import VIRTUAL_OUTBOUND_IPV6
 from meshd.protocol.snapshot.differences import Difference, ReportDifference
 from meshd.protocol.snapshot.listener import FilterChain, Listener
 from meshd.protocol.snapshot.matches import Direction
@@ -106,13 +105,14 @@ def _apply(resources: Resources, snapshot: Snapshot, attempt: PatchAttempt, repo
     clusters = {each.name: each for each in snapshot.clusters}
     tables: dict[str, tuple[TablePlace, bool]] = {}
     result: list[Json] = []
-    # In Envoy, the listener for captured IPv6 is a second address of that for IPv4.
-    translated = tuple(each for each in addressed_listeners(snapshot) if each.name != VIRTUAL_OUTBOUND_IPV6)
+    unpatched = _content(resources.others[LISTENERS])
+    # Envoy gets no listener whose address another one has.
+    names = {listener["name"] for listener in unpatched}
+    translated = tuple(each for each in addressed_listeners(snapshot) if each.name in names)
     # The listener of a service needs no server name, but its chain stands for the one that has it at the port.
     with_names = {
         one.name: one for each in translated if not each.bound for one in each.chains if one.match.server_names
     }
-    unpatched = _content(resources.others[LISTENERS])
     for spec, listener in zip(translated, unpatched[: len(translated)], strict=True):
         place = listener_place(spec, translated)
         port = listener["address"]["socket_address"]["port_value"] if listener.get("bind_to_port", True) else 0
