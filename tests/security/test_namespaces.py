@@ -14,7 +14,7 @@ from meshd.envoy.resources import LISTENERS
 from meshd.protocol.snapshot.names import VIRTUAL_INBOUND, VIRTUAL_OUTBOUND
 from meshd.protocol.snapshot.root import Snapshot
 from tests.support.builders.compiled import GATEWAY, compiled
-from tests.support.builders.documents import problem_lines
+from tests.support.builders.documents import accepted_documents, problem_lines
 from tests.support.builders.gateway_api import route, secret
 from tests.support.builders.resources import resource
 from tests.support.servers.envoy import translated
@@ -142,6 +142,26 @@ def test_no_annotation_of_a_gateway_changes_the_sites_of_others(value: str) -> N
     names = [name for name in annotation_names() if name != "meshd.dev/https-redirect-code"]
     expected = shared_gateway({})
     assert [name for name in names if shared_gateway({name: value}) != expected] == []
+
+
+NOT_ON_DOCUMENTS = {"meshd.dev/proxy", "meshd.dev/values-hash", "meshd.dev/http"}
+"""The chart and the injection write the first two on the objects of a cluster. The last is an ``appProtocol``."""
+
+
+@pytest.mark.slow
+def test_a_document_cannot_set_what_only_registrations_may_say() -> None:
+    """A new mark of a source fails here until it is in ``INTERNAL_MARKS``, or the manual describes it."""
+    package = Path(meshd.config.__file__).parent.parent
+    sources = (*package.glob("config/model/**/*.py"), *package.glob("control/sources/**/*.py"))
+    marks = {name for path in sources for name in re.findall(r'= "(meshd\.dev/[a-z-]+)"', path.read_text())}
+    manual = "".join(path.read_text() for path in package.parent.glob("docs/**/*.md"))
+    internal = marks - set(re.findall(r"meshd\.dev/[a-z-]+", manual)) - NOT_ON_DOCUMENTS
+    assert len(internal) > 5
+    written = dict.fromkeys((*internal, "team"), "1")
+    metadata = {"name": "a", "labels": written, "annotations": written}
+    entry = {"apiVersion": "networking.istio.io/v1", "kind": "WorkloadEntry", "spec": {"address": "10.0.0.1"}}
+    [document] = accepted_documents(json.dumps(entry | {"metadata": metadata}))
+    assert (dict(document.labels), dict(document.annotations)) == ({"team": "1"}, {"team": "1"})
 
 
 def test_a_gateway_cannot_claim_the_namespace_of_other_proxies() -> None:

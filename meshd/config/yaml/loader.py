@@ -59,6 +59,7 @@ from meshd.config.kinds.registry import (
     is_attached_kind,
 )
 from meshd.config.yaml import hints
+from meshd.config.yaml.annotations import without_internal_marks
 from meshd.config.yaml.document import Document, Key, Origin, Path
 from meshd.config.yaml.namespaces import directory_namespace, foreign_namespace_error, is_local, placement_problem
 from meshd.config.yaml.parser import DEFAULT_LIMITS, Limits, ParseResult, Tree, parse, too_many_error
@@ -448,8 +449,8 @@ class Loader:
                 key.name,
                 resource,
                 origin,
-                metadata.labels,
-                metadata.annotations,
+                without_internal_marks(metadata.labels),
+                without_internal_marks(metadata.annotations),
                 to_utc(metadata.creationTimestamp),
                 status_of(kind, value),
                 marks,

@@ -6,14 +6,19 @@ import math
 import textwrap
 from collections.abc import Sequence
 from pathlib import Path
+from typing import Any
+
+import attrs
 
 from meshd.config.documents.directory import DirectoryStore
 from meshd.config.documents.merge import apply_source_set, combine_sources
 from meshd.config.documents.source import SourceSet, read_entries
+from meshd.config.kinds.fields import Map
 from meshd.config.kinds.networking.virtual_service import VirtualService
 from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import Finding
 from meshd.config.validation.registry import validate
+from meshd.config.yaml.annotations import INTERNAL_MARKS
 from meshd.config.yaml.document import Document
 from meshd.config.yaml.loader import Loader
 
@@ -21,14 +26,20 @@ LOADER = Loader()
 
 
 def documents(text: str) -> tuple[Document, ...]:
-    """The documents of a YAML text, which must have no errors."""
+    """The documents of a YAML text, which must have no errors. They keep the annotations of registered workloads."""
     found = []
     for loaded in LOADER.load(textwrap.dedent(text), "test.yaml"):
         errors = [problem for problem in loaded.problems if problem.level is Level.ERROR]
         assert not errors, errors
         if loaded.document is not None:
-            found.append(loaded.document)
+            found.append(_with_internal_marks(loaded.document, loaded.value))
     return tuple(found)
+
+
+def _with_internal_marks(document: Document, value: Any) -> Document:
+    written = ((value or {}).get("metadata") or {}).get("annotations") or {}
+    marks = {name: text for name, text in written.items() if name in INTERNAL_MARKS}
+    return attrs.evolve(document, annotations=Map({**document.annotations, **marks})) if marks else document
 
 
 def files(*paths: Path) -> tuple[Document, ...]:

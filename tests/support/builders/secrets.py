@@ -70,7 +70,11 @@ HEADERS = {
 }
 REQUESTS = (
     *((f"/open?{query}", {"referer": f"http://shop.test/?{query}"}) for query in QUERIES),
-    *((path, {"referer": f"http://shop.test{path}"}) for path in (*PUBLIC_PATHS, *PATHS)),
+    # With a key of its own, each is within the quota.
+    *(
+        (path, {"referer": f"http://shop.test{path}", "x-api-key": f"hushvisitor{index}"})
+        for index, path in enumerate((*PUBLIC_PATHS, *PATHS))
+    ),
     (f"/open?next={quote(PATHS[7], safe='')}", {"referer": f"http://shop.test/open?next={PATHS[9]}"}),
     (f"/moved{PATHS[7]}", {"referer": "http://shop.test/open?a=1#/hushanchorXq7Lm2ZpRtVwKbN"}),
     *((f"/{path}?token=hushtarget", HEADERS) for path in ("open", "partner", "list", "moved", "old", "a", "b", "c")),

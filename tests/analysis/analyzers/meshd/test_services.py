@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from meshd.analysis.analyzers.context import AnalyzerContext
 from meshd.analysis.analyzers.meshd.services import (
     conflicting_route_kinds,
     overlapping_hosts,
@@ -11,7 +12,9 @@ from meshd.analysis.analyzers.meshd.services import (
     shared_addresses,
     workload_port_mismatches,
 )
+from meshd.config.model.findings import Finding
 from tests.support.builders.analyzers import codes, findings, lines, service, virtual_service
+from tests.support.builders.documents import documents
 from tests.support.builders.resources import document
 
 
@@ -124,20 +127,22 @@ spec: {address: 127.0.0.1, labels: {app: a}}
 """
 
 
+def port_mismatches(ports: str) -> list[Finding]:
+    return list(workload_port_mismatches(AnalyzerContext.of(documents(SELECTING % ports) + documents(REGISTERED))))
+
+
 def test_an_application_that_no_port_leads_to() -> None:
-    [line] = lines(
-        workload_port_mismatches, SELECTING % "{name: tcp, port: 9000}, {name: tcp-b, port: 9001}", REGISTERED
-    )
-    assert line.startswith("MD0093 4:")
+    [finding] = port_mismatches("{name: tcp, port: 9000}, {name: tcp-b, port: 9001}")
+    assert (finding.code, finding.origin.line) == ("MD0093", 4)
     assert (
         "no requests to echo-v1: that application listens on port 9101, but the Service has the target ports 9000 and 9001"
-        in line
+        in finding.message
     )
 
 
-@pytest.mark.parametrize("ports", ["{port: 80}", "{name: x, port: 80, targetPort: 9101}, {name: y, port: 81}"])
+@pytest.mark.parametrize("ports", ["{port: 80}", "{name: x, port: 80, targetPort: 9101}, {name: z, port: 81}"])
 def test_one_that_some_port_leads_to(ports: str) -> None:
-    assert codes(workload_port_mismatches, SELECTING % ports, REGISTERED) == []
+    assert port_mismatches(ports) == []
 
 
 ROUTE = document("HTTPRoute", "{parentRefs: [{%s}], rules: [{backendRefs: [{name: a, port: 80}]}]}", name="r")
