@@ -139,7 +139,7 @@ def mask_paths(text: str, names: Collection[str] = ()) -> str:
         before = match.string[max(0, match.start() - 40) : match.start()]
         if _announces_token(before) and _LETTERS_AND_DIGITS.search(match[0]):
             return MASK
-        return MASK if _has_token(match[0]) else match[0]
+        return MASK if _has_token(match[0]) or _has_escaped_secret(match[0]) else match[0]
 
     def mask_path(match: re.Match[str]) -> str:
         return match[0] if _GRPC_METHOD.fullmatch(match[0]) else _UNUSUAL_SEGMENT.sub(mask_segment, match[0])
@@ -160,6 +160,11 @@ def _has_token(segment: str) -> bool:
     if _ASSET.search(segment):
         return False
     return any(_is_random(text[:MAX_JUDGED_LENGTH]) for text in _LONG_TEXT.findall(segment))
+
+
+def _has_escaped_secret(segment: str) -> bool:
+    """A segment may be a whole URL, such as the signed one from which a proxy for images loads a file."""
+    return "%" in segment and any(is_secret_name(name) for name, _ in _PARAMETER.findall(unquote(segment)))
 
 
 def _is_random(text: str) -> bool:

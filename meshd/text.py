@@ -24,7 +24,7 @@ MIN_TOKEN_LENGTH = 15
 """Shorter texts in a path are names and IDs. The share links of Nextcloud and Dropbox have this length."""
 _TOKEN_SHAPE = b"a" * MIN_TOKEN_LENGTH
 _ALPHANUMERIC = bytes(code for code in range(128) if chr(code).isalnum())
-_SHAPES = bytes.maketrans(_ALPHANUMERIC + b"_=@", b"a" * len(_ALPHANUMERIC) + b"-??")
+_SHAPES = bytes.maketrans(_ALPHANUMERIC + b"_=@%", b"a" * len(_ALPHANUMERIC) + b"-???")
 _QUESTION_MARK = ord("?")
 
 

@@ -208,7 +208,7 @@ def test_a_short_secret_is_masked_only_in_quotes() -> None:
     "part",
     [
         *("a=", "token=", 'token="', "?a=", "//a", "--a ", "' ", "cookie: ", "a_", "%253F"),
-        *("a", "1", "aB", "a.", ";=", "#", " /", "a://", "/aaaaaaaaaaaaaa.", "/1111111111111111a", "1:AA"),
+        *("a", "1", "aB", "a.", ";=", "#", " /", "a://", "/aaaaaaaaaaaaaa.", "/1111111111111111a", "1:AA", "%3Fa%3D"),
     ],
 )
 def test_a_long_text_of_a_client_takes_little_time(part: str) -> None:

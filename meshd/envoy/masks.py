@@ -62,11 +62,11 @@ _TOKENS: Final = (
 )
 _ASSET: Final = rf"\.(?:{'|'.join(ASSET_ENDINGS)})(?:\?|$)"
 _GRPC_METHOD: Final = r"^(?:\w+://[^/]*)?/(?:\w+\.)+[A-Z]\w*/[A-Za-z]\w*$"
-_PATH_PARAMETER: Final = r"^[^?]*[=@]"
+_PATH_PARAMETER: Final = r"^[^?]*(?:[=@]|\x253[dD])"
 _SECRET_PATH_PARAMETERS: Final = (
     r"^[^?]*//[^/?]*@",
-    *(rf"(?i)^[^?]*(?:{words})[\w.-]*=" for words in _alternatives(NAME_PARTS)),
-    *(rf"(?i)^[^?]*(?:{words})\d*=" for words in _alternatives(NAME_ENDINGS)),
+    *(rf"(?i)^[^?]*(?:{words})[\w.-]*(?:=|\x253d)" for words in _alternatives(NAME_PARTS)),
+    *(rf"(?i)^[^?]*(?:{words})\d*(?:=|\x253d)" for words in _alternatives(NAME_ENDINGS)),
 )
 _PLAIN_START: Final = r"^((?:\w+://[^/@]*)?(?:/(?:[a-z_.-]*|v?\d+|(?:[0-9a-f]+-){4}[0-9a-f]+))*[/;?#]|)"
 """Words, numbers and UUIDs."""
