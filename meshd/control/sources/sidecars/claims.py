@@ -1,8 +1,9 @@
 """Decides which Compose project owns a published host, and which services were removed on purpose. Pure.
 
 A sidecar unregisters at each restart, so only the node agent's list of all containers tells a restart from a removal.
-The project that ran first with a host owns it. While no project runs with it, one that asks for the first time gets
-the host, as it would get a port. One that has been waiting, such as a copy, gets it only after the owner's removal.
+The project that ran first with a host owns it until its removal. A public host has visitors, so this also holds while
+the owner is stopped. Any other host goes to a project that asks for the first time while no project runs with it, as a
+port would. One that has been waiting, such as a copy, gets it only after the owner's removal.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from typing import Final
 
 import attrs
 
-from meshd.config.documents.publish import Site, parse_site
+from meshd.config.documents.publish import Site, is_public_name, parse_site
 from meshd.config.model.hosts import service_host
 from meshd.errors import ConfigError
 from meshd.protocol.messages.docker import ContainerService
@@ -39,14 +40,21 @@ class Claim:
     stopped_at: float = 0.0
     removed_at: float = 0.0
     in_use_since: float = 0.0
-    """If another project ran with the host at ``project_since``: when that use began. Its claim may be gone by now."""
+    """If another project held the host at ``project_since``: when that use began. Its claim may be gone by now."""
     passwords: tuple[str, ...] = attrs.field(default=(), repr=False)
     """The labels with which the service last ran. They also protect paths that other services continue to serve."""
 
     @property
     def first_used_at(self) -> float:
-        """When the host was taken while no project ran with it: by this project, or by one that it has waited for."""
+        """When the host was taken while no project held it: by this project, or by one that it has waited for."""
         return self.in_use_since or self.project_since
+
+    @property
+    def holds_host(self) -> bool:
+        """Whether a new project must wait for its host."""
+        if self.site is None:
+            return False
+        return not self.stopped_at or is_public_name(self.site.host.removeprefix("*."))
 
     @property
     def service(self) -> str:
@@ -112,8 +120,9 @@ def updated_claims(
         for each in old.values()
         if (each.service, "") not in new
     )
-    present = _mark_hosts_in_use(list(_with_passwords(new.values(), reported)), valid.difference(before), now)
-    return (*present, *sorted(removed, key=lambda each: -each.removed_at)[:MAX_REMOVED_SERVICES])
+    recent = sorted(removed, key=lambda each: -each.removed_at)[:MAX_REMOVED_SERVICES]
+    absent = (*recent, *valid.difference(before))
+    return (*_mark_hosts_in_use(list(_with_passwords(new.values(), reported)), absent, now), *recent)
 
 
 def _with_passwords(claims: Iterable[Claim], reported: Iterable[ContainerService]) -> Iterator[Claim]:
@@ -131,8 +140,8 @@ def _with_passwords(claims: Iterable[Claim], reported: Iterable[ContainerService
 
 def _mark_hosts_in_use(claims: Collection[Claim], others: Iterable[Claim], now: float) -> Iterator[Claim]:
     """Set ``in_use_since`` for new projects. This needs the whole report, which may also have stopped the owner."""
-    running = (each for each in (*claims, *others) if each.site and not each.stopped_at)
-    in_use = {each.location: each.first_used_at for each in running if each.project_since < now}
+    holders = (each for each in (*claims, *others) if each.holds_host)
+    in_use = {each.location: each.first_used_at for each in holders if each.project_since < now}
     for claim in claims:
         is_waiting = claim.project_since == now and claim.location in in_use
         yield attrs.evolve(claim, in_use_since=in_use[claim.location]) if is_waiting else claim

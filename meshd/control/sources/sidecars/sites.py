@@ -98,6 +98,7 @@ class PublishedSites:
     _protections: list[Protection] = attrs.field(factory=list, init=False)
     _problems: dict[Site, str] = attrs.field(factory=dict, init=False)
     _conflicts: set[str] = attrs.field(factory=set, init=False)
+    _waiting: set[str] = attrs.field(factory=set, init=False)
     _refusals: set[str] = attrs.field(factory=set, init=False)
     _without_https: set[str] = attrs.field(factory=set, init=False)
     _www_hosts: set[str] = attrs.field(factory=set, init=False)
@@ -199,6 +200,11 @@ class PublishedSites:
         yield from report(PROXIES, ERROR, "some hosts are not published", sorted(self._refusals), hint)
         hint = "give each service its own host or path in the label meshd.dev/host"
         yield from report(PROXIES, WARNING, "several services publish the same host", sorted(self._conflicts), hint)
+        hint = (
+            "start that project, or correct the label meshd.dev/host; to hand the host over, remove the project with "
+            "`docker compose down`, or run `meshd forget SERVICE.PROJECT`"
+        )
+        yield from report(PROXIES, WARNING, "some hosts belong to a stopped project", sorted(self._waiting), hint)
         hint = "give each project its own host in the label meshd.dev/host, or move the services into one project"
         yield from report(
             PROXIES, WARNING, "a project takes a path from another's host", sorted(self._taken_paths()), hint
@@ -242,7 +248,7 @@ class PublishedSites:
 
     def _make_routes(self, labels: Sequence[_Label], running: set[str]) -> dict[Site, Destination | HTTPStatus]:
         before, self._owners = self._owners, {}
-        self._conflicts, self._refusals, self._without_https = set(), set(), set()
+        self._conflicts, self._waiting, self._refusals, self._without_https = set(), set(), set(), set()
         # A host has one scheme for all its paths.
         first_labels: dict[str, _Label] = {}
         routes: dict[Site, Destination | HTTPStatus] = {}
@@ -254,7 +260,9 @@ class PublishedSites:
                 if label.port:
                     self._refusals.add(f"{label.location} of {label.service}: {problem}")
             elif owner := self._owners.get(label.location):
-                if label.port and owner.service != label.service:
+                if label.port and not owner.port and owner.namespace != label.namespace:
+                    self._waiting.add(f"{label.location}: {owner.service} keeps it, and {label.service} waits")
+                elif label.port and owner.service != label.service:
                     self._conflicts.add(f"{label.location}: {owner.service} gets the requests, and not {label.service}")
             else:
                 # The route stays during a restart, but must not lead to a container without this label.

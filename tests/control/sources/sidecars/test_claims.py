@@ -23,6 +23,7 @@ class Server:
 
     def __init__(self, directory):
         self.directory, self.now, self.services = directory, 1.0, {}
+        self.host = "a.test"
         self.restart()
 
     def restart(self):
@@ -32,7 +33,7 @@ class Server:
         self.files.on_removed = lambda removed: setattr(self, "removed", removed)
 
     def run(self, steps):
-        """Returns the receiver of the requests for a.test after the last step."""
+        """Returns the receiver of the requests for the host after the last step."""
         for step in steps.split(","):
             self.now += 1
             match step.split():
@@ -56,7 +57,7 @@ class Server:
 
     def _change(self, action, name):
         service, project = name.split(".")
-        self.services[name] = ContainerService(project, service, ("a.test",) * (action != "unlabel"), action != "stop")
+        self.services[name] = ContainerService(project, service, (self.host,) * (action != "unlabel"), action != "stop")
         if action == "down":
             del self.services[name]
         reported = [each for each in self.services.values() if each.namespace == project]
@@ -101,6 +102,31 @@ def server(tmp_path):
 )
 def test_who_gets_a_host(server, steps, receiver):
     assert server.run(f"up web.shop, {steps}") == receiver
+
+
+@pytest.mark.parametrize("host", ["shop.example.com", "*.example.com"])
+@pytest.mark.parametrize(
+    ("steps", "receiver"),
+    [
+        ("stop web.shop, up web.staging, wait, restart", 503),
+        ("stop web.shop, wait, up web.staging, up web.third, up web.shop", "web.shop"),
+        ("down web.shop, up web.staging, up web.shop, wait", "web.shop"),
+        ("stop web.shop, up web.staging, down web.shop, wait", "web.staging"),
+        ("down web.shop, wait, up web.staging, up web.shop", "web.staging"),
+        ("stop web.shop, up web.staging, forget", "web.staging"),
+    ],
+)
+def test_a_public_host_stays_with_its_stopped_project(server, host, steps, receiver):
+    server.host = f"http://{host}"
+    assert server.run(f"up web.shop, {steps}") == receiver
+    hints = [line.hint for line in server.sites.check() if "stopped project" in line.text]
+    assert ["meshd forget" in hint for hint in hints] == [True] * (receiver == 503)
+
+
+def test_a_project_that_is_removed_in_the_same_report_keeps_its_public_host():
+    shop, new = (ContainerService(each, "web", ("example.com",), is_running=True) for each in ("shop", "new"))
+    after = claims.updated_claims(claims.updated_claims((), [shop], (), 1.0), [new], (), 2.0)
+    assert {each.namespace for each in claims.valid_claims(after, 2.0)} == {"shop", "new"}
 
 
 @pytest.mark.slow
