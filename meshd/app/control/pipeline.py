@@ -34,6 +34,7 @@ from meshd.app.control.proxies import ProxyRegistry
 from meshd.app.control.settings import ControlSettings
 from meshd.app.control.startup import Startup, Task
 from meshd.app.control.state import OpenState
+from meshd.app.control.store_change import ChangedStore
 from meshd.app.findings import FindingLog, error_lines, without_applied_trust_domain
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.certs.acme.snapshot import OrderedCertificates
@@ -135,6 +136,8 @@ class ConfigPipeline:
 
     def _open_sources(self, startup: Startup, others: Sequence[Source]) -> Sources:
         store, deps = self.store.source, startup.deps
+        if self.store.change is not None:
+            store = ChangedStore(store, self.store.change, self._nodes)
         # The store has the security policies, so nothing is published without it.
         merger = SourceMerger(self._on_sources, required=(store.name,), expected=[each.name for each in others])
         supervisor = Supervisor((store, *others), self._accept, wall_clock=deps.wall_clock, rng=deps.rng)

@@ -12,6 +12,7 @@ import trio
 from meshd.app.control.changes import log_version
 from meshd.app.control.kubernetes.store import create_store_source, is_kubernetes
 from meshd.app.control.settings import ControlSettings
+from meshd.app.control.store_change import StoreChange
 from meshd.app.control.store_url import (
     ETCD_MARK,
     SHARED_ETCD_MARK,
@@ -23,16 +24,16 @@ from meshd.app.control.store_url import (
 from meshd.app.mesh_config import with_settings_of
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.config.documents.directory import DirectoryStore
-from meshd.config.documents.removals import is_policy
 from meshd.config.documents.source import Pending, Source
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import CLUSTER_PREFIX
 from meshd.config.yaml.loader import Loader
 from meshd.config.yaml.namespaces import PREFIX, namespace_below
 from meshd.control.sources.files import FileSource, make_watcher
-from meshd.control.sources.kubernetes.conversion import address_of, mark_unknown_content
+from meshd.control.sources.kubernetes.conversion import mark_unknown_content
 from meshd.control.sources.kubernetes.events import PodEvents
-from meshd.control.sources.last_valid import LastValidResourceStore
+from meshd.control.sources.last_valid import LastValidResourceStore, ReaderRecord
+from meshd.control.sources.previous_store import ETCD_PREFIX, UNNAMED_ETCD, PreviousStore, is_compared, previous_roots
 from meshd.control.sources.reader import FileReader
 from meshd.control.staleness.stamps import SeenVersions
 from meshd.control.staleness.version_file import STORE_VERSIONS, VersionFile
@@ -42,6 +43,7 @@ from meshd.control.store.etcd import EtcdStore
 from meshd.control.store.history import History, HistoryStorage, VersionHistory
 from meshd.control.store.plan import RecordingMemory, StoreContent, WritableStore
 from meshd.control.store.replaced import HIDDEN_REPLACED_FILES, ReplacedFiles
+from meshd.disk import files as disk_files
 from meshd.errors import ConfigError, StartError
 from meshd.net.owners import report_resource_bug
 
@@ -78,6 +80,8 @@ class OpenStore:
     """The part of the store that can be changed."""
     validating: ValidatingStore | None = None
     """Writes to the store where this is a program with its own validation, in place of files."""
+    change: StoreChange | None = None
+    """None unless the state directory had another store before."""
     # Only a directory has the other fields.
     name_of: Callable[[str], str] = str
     """Converts the file of an origin to the name of a text."""
@@ -120,7 +124,7 @@ def open_store(
     )
     # Unlike ``trio.current_time``, this also works in a thread.
     clock = trio.lowlevel.current_clock().current_time
-    reader = FileReader(store, clock, memory=last_valid, last_good=memory, etcd_mark=state / ETCD_MARK)
+    reader = FileReader(store, clock, memory=last_valid, last_good=memory)
     saved = VersionFile(state / STORE_VERSIONS, memory.save)
     saved.load()
     files = FileSource(
@@ -137,6 +141,7 @@ def open_store(
         files,
         lambda: memory.content,
         folder,
+        change=_find_change(last_valid, (str(settings.store.absolute()),), state, loader),
         name_of=folder.name_of,
         notes=lambda: replaced.notes,
         read_written=lambda: files.refresh(folder.written),
@@ -156,31 +161,65 @@ def _open_etcd(settings: ControlSettings, state: Path, deps: ProcessDependencies
         services_of(etcd)
     except ConfigError as error:
         raise StartError(f"--store etcd://: {error}") from error
-    marks = [state / ETCD_MARK]
-    if settings.state_key is not None:
-        marks.append(state / SHARED_ETCD_MARK)
+    roots = tuple(f"{ETCD_PREFIX}{server}/{etcd.prefix.removesuffix('/')}" for server in etcd.servers)
     last_valid = LastValidResourceStore(state / "last-good")
+    last_valid.record = ReaderRecord(roots)
+    loader = Loader(without_certificate=settings.without_certificate, on_bug=report_resource_bug)
     store = EtcdStore(
         lambda: etcd_client(etcd, deps),
         etcd.prefix,
         deps.wall_clock,
         lambda texts: with_settings_of(texts, settings.mesh),
-        Loader(without_certificate=settings.without_certificate, on_bug=report_resource_bug),
-        tuple(marks),
-        had_other_store=lambda: bool(last_valid.recall()[0]),
+        loader,
+        mark=state / ETCD_MARK,
+        shared_mark=None if settings.state_key is None else state / SHARED_ETCD_MARK,
+        memory=last_valid,
+        work=deps.work,
     )
+    change = _find_change(last_valid, roots, state, loader)
     # etcd also has the history.
-    return OpenStore(store, _versions(store, deps), store, lambda: store.content, store)
+    return OpenStore(store, _versions(store, deps), store, lambda: store.content, store, change=change)
 
 
 def _open_cluster(settings: ControlSettings, state: Path, deps: ProcessDependencies, events: PodEvents) -> OpenStore:
     history = History(state / "history", "kubernetes", migrate=mark_unknown_content)
     last_valid = LastValidResourceStore(state / "last-good")
     memory = RecordingMemory(last_valid, str, history.keep_texts)
-    from_files = (key for key, file in last_valid.recall()[0] if not file.startswith(CLUSTER_PREFIX))
-    policies = tuple(map(address_of, filter(is_policy, from_files)))
-    cluster = create_store_source(settings, history, memory, deps, events, previous_policies=policies)
+    last_valid.record = ReaderRecord((CLUSTER_PREFIX,))
+    cluster = create_store_source(settings, history, memory, deps, events)
     history.authors = cluster.source.objects.authors
+    loader = Loader(without_certificate=None, on_bug=report_resource_bug)
     return OpenStore(
-        cluster.source, _versions(history, deps), cluster.source, lambda: cluster.content, validating=cluster
+        cluster.source,
+        _versions(history, deps),
+        cluster.source,
+        lambda: cluster.content,
+        validating=cluster,
+        change=_find_change(last_valid, (CLUSTER_PREFIX,), state, loader),
     )
+
+
+def _find_change(
+    memory: LastValidResourceStore, roots: tuple[str, ...], state: Path, loader: Loader
+) -> StoreChange | None:
+    """Compare the names of a store with the record of the last one. If they differ, the record is frozen."""
+    versions, record = memory.recall()
+    mark = state / ETCD_MARK
+    previous = previous_roots(record, versions, roots, etcd_prefix=_read_prefix(mark))
+    if not previous:
+        return None
+    memory.is_frozen = True
+    if previous == UNNAMED_ETCD:
+        # The recorded resources are those of a store before that etcd.
+        return StoreChange(PreviousStore(previous, roots, (), ()), memory, mark)
+    keys = {key for key, _ in versions}
+    return StoreChange(PreviousStore(previous, roots, keys, memory.recall_entries(is_compared, loader)), memory, mark)
+
+
+def _read_prefix(mark: Path) -> str | None:
+    """The content of etcd's mark; "" if it is unreadable, and None without one."""
+    try:
+        data = disk_files.read(mark)
+    except OSError:
+        return ""
+    return None if data is None else data.decode(errors="replace")

@@ -216,8 +216,8 @@ class LosableSource(Protocol):
 class SourceLost(MeshdError):
     """A source has lost its content, and has nothing to publish. It runs again when the loss is accepted."""
 
-    def __init__(self, source: str, problem: str) -> None:
-        super().__init__(f"{problem}: restore it, {_loss_hint(source)}")
+    def __init__(self, source: str, problem: str, *, repair: str = "restore it") -> None:
+        super().__init__(f"{problem}: {repair}, {_loss_hint(source)}")
 
 
 def loss_finding(

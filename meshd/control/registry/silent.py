@@ -56,6 +56,8 @@ class SilentProxy:
     """It has every change before this time; 0 if that is ``since``."""
     local_place: tuple[tuple[str, int], ...] = ()
     """Where it has accepted calls, if that was on the control plane's machine."""
+    is_remote: bool = False
+    """Whether it has connected from another machine."""
 
     @property
     def scope(self) -> ProxyAttributes | None:
@@ -153,6 +155,7 @@ class SilentNodes:
             node.scope.labels,
             min(since, node.current_until(trio.current_time(), self._wall_clock())),
             (node.local_place,) if node.local_place else (),
+            is_remote=not node.is_local,
         )
         self._prune()
         self._notify()

@@ -5,7 +5,7 @@ invalid, its last valid version stays in force. Without this module, a restart w
 authorization policy, the callers that it denies would then be allowed.
 
 A private directory contains a copy of every file with a resource in force, named by its SHA-256, and ``index.json``,
-which maps resources to files. ``reader.json`` has the ``ReaderRecord`` of a store in a directory. If the directory
+which maps resources to files. ``reader.json`` has the ``ReaderRecord``, which names the store. If the directory
 cannot be written or read, this is logged. An unreadable index is set aside with its copies, and never overwritten.
 The functions do not use trio.
 """
@@ -51,9 +51,10 @@ class Volume:
 
 @attrs.frozen
 class ReaderRecord:
-    """What a ``FileReader`` needs to compare the files with those before a restart."""
+    """The store of the resources, and what a ``FileReader`` needs to compare its files with those before a restart."""
 
     roots: tuple[str, ...] = ()
+    """The absolute path of a directory, or the URLs of another store."""
     volumes: tuple[tuple[str, Volume], ...] = ()
     held_since: float = 0.0
     """``Hold.since``; 0 if no protection is unreadable."""
@@ -132,6 +133,8 @@ class LastValidResourceStore:
         self._unwritten: dict[str, bytes] = {}
         self.record = self._saved_record = ReaderRecord()
         """It is saved with the versions."""
+        self.is_frozen = False
+        """Whether the disk must keep the previous store, because the present one is not in force yet."""
         self._saved: Versions | None = None
         self._copies: dict[str, bytes] = {}
         self._problem = ""
@@ -200,6 +203,8 @@ class LastValidResourceStore:
 
     def save(self) -> bool:
         """Write the valid versions. Return False if this fails and must be repeated."""
+        if self.is_frozen:
+            return False
         self._update_index()
         has_new_record = self.record != self._saved_record
         if self._index is not None and (self._index.is_changed or has_new_record or not self._is_writable):

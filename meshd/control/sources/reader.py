@@ -9,7 +9,6 @@ from __future__ import annotations
 import logging
 from collections import deque
 from collections.abc import Callable, Collection, Mapping, Sequence
-from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -31,11 +30,10 @@ from meshd.config.documents.removals import MOUNT_DELETED, Reading, is_policy, p
 from meshd.config.documents.source import Hold, Place, SourceLost, SourceSet, loss_finding
 from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import KEPT_WITHOUT_FILE, LAST_GOOD_IN_FORCE, Finding
-from meshd.config.yaml.document import CLUSTER_PREFIX, Key, Origin
+from meshd.config.yaml.document import Key, Origin
 from meshd.control.sources import git
 from meshd.control.sources.last_valid import LastValidResourceStore, ReaderRecord, Volume
 from meshd.control.sources.merger import log_removed_policies
-from meshd.disk import files as disk_files
 from meshd.incremental.persistent import changed_keys
 
 log = logging.getLogger(__name__)
@@ -55,7 +53,6 @@ class FileReader:
         memory: The record of the last process; None if there is no state directory.
         last_good: Gets each published reading, and passes it on to ``memory``.
         accept_flags: The flags with which `meshd accept-loss` reaches this process.
-        etcd_mark: A file that exists if the previous store was etcd. It is removed when this store has taken over.
     """
 
     def __init__(
@@ -66,7 +63,6 @@ class FileReader:
         memory: LastValidResourceStore | None = None,
         last_good: LastGoodStore | None = None,
         accept_flags: Sequence[str] = (),
-        etcd_mark: Path | None = None,
     ) -> None:
         self.name = store.name
         self._store = store
@@ -74,7 +70,6 @@ class FileReader:
         self._memory = memory
         self._last_good = last_good or memory
         self._accept_flags = accept_flags
-        self._etcd_mark = etcd_mark
         self._roots = tuple(str(Path(path).absolute()) for path in store.paths)
         self._state = start(Tree(), (), {}, Tree())
         self._result = SourceSet(self.name)
@@ -235,34 +230,16 @@ class FileReader:
 
     def _finish_start(self, recalled: Reading, reading: Reading) -> None:
         """Refuse to start without the last valid resources, if the files show that some may be needed."""
-        if not self._may_start_incomplete and (problem := self._start_problem(recalled, reading)):
+        if not self._may_start_incomplete and (problem := self._memory_problem(recalled, reading)):
             self._is_blocked = True
-            raise SourceLost(self.name, problem)
+            raise SourceLost(
+                self.name, f"the store is empty, or has an error or a link without a target, and {problem}"
+            )
         self._is_blocked = False
-        if self._etcd_mark is not None:
-            # If the file stays, only the next start with an empty store needs `meshd accept-loss`.
-            with suppress(OSError):
-                disk_files.remove(self._etcd_mark)
         if self._may_start_incomplete:
             self._dropped.append([place for place, holder in reading.kept.items() if holder in reading.losses])
         present = {entry.key for file in reading.tree.files.values() for entry in file.content.entries}
         log_removed_policies({key for key, _ in recalled.kept.keys() - reading.kept.keys() if key not in present})
-
-    def _start_problem(self, recalled: Reading, reading: Reading) -> str:
-        if not reading.tree.files and (previous := self._previous_server()):
-            return f"the store is empty, but the configuration was in {previous} before"
-        if problem := self._memory_problem(recalled, reading):
-            return f"the store is empty, or has an error or a link without a target, and {problem}"
-        return ""
-
-    def _previous_server(self) -> str:
-        """The previous store, if it was no directory. A user's directories share one state, and replace each other."""
-        if self._etcd_mark is not None and self._etcd_mark.exists():
-            return "etcd"
-        versions = {} if self._memory is None else self._memory.recall()[0]
-        if any(is_policy(key) and file.startswith(CLUSTER_PREFIX) for key, file in versions):
-            return "Kubernetes"
-        return ""
 
     def _memory_problem(self, recalled: Reading, reading: Reading) -> str:
         tree = reading.tree
@@ -273,8 +250,11 @@ class FileReader:
         problem = self._memory.load_copies(places_of(invalid).union(reading.kept), self._store.loader)
         if problem or recalled.kept:
             return problem
-        # The record names its files by another path, so its resources cannot be kept.
         versions, record = self._memory.recall()
+        if record.roots not in ((), self._roots):
+            # Another store had them. ``app/control/store_change.py`` decides whether this one may replace it.
+            return ""
+        # The record names the same files by another path, so its resources cannot be kept.
         names = [path.removeprefix(prefix_of(self._store.paths[0])) for path in paths_with_errors]
         had_resources = any(f"/{name}/" in f"/{file}/" for name in names for _, file in versions)
         if had_resources or (versions and record.roots == self._roots and not tree.files):

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
 import attrs
 import trio
@@ -27,6 +27,8 @@ from meshd.config.model.findings import CANNOT_BE_READ, HELD_BACK, Finding
 from meshd.config.yaml.document import Document, Origin
 from meshd.config.yaml.loader import Loader
 from meshd.control.sources.files import FileSource, ManualWatcher, Store, inline, wait_until
+from meshd.control.sources.last_valid import LastValidResourceStore
+from meshd.control.sources.previous_store import is_compared
 from meshd.control.store.changes import (
     AnnouncedChange,
     ConfigurationHistory,
@@ -39,6 +41,7 @@ from meshd.control.store.changes import (
 from meshd.control.store.plan import ConcurrentChange, NotWritable, StoreContent, UncertainWrite, digest_of
 from meshd.disk import files
 from meshd.errors import ConfigError
+from meshd.net.abc import Work
 from meshd.net.batches import split_by_size
 from meshd.net.clients.etcd import Compare, EtcdClient, Item
 from meshd.net.clients.service import ServiceError
@@ -55,6 +58,8 @@ MAX_KEYS_PER_REQUEST: Final = 100
 """Keys in one request. The limit of etcd is 128."""
 CONFLICT_MESSAGE: Final = "the configuration was changed at the same time: check the latest version, then try again"
 
+T = TypeVar("T")
+
 
 @attrs.define(eq=False)
 class EtcdStore:
@@ -69,11 +74,14 @@ class EtcdStore:
     with_settings: Callable[[Store], Store] = lambda store: store
     """Adds resources from outside the store, such as a MeshConfig in a file."""
     _loader: Loader = attrs.field(factory=Loader)
-    marks: tuple[Path, ...] = ()
-    """Files of the state directory. They record that the mesh had a configuration, so that a starting control plane does not
-    mistake a lost configuration for an empty one, and remove all policies."""
-    had_other_store: Callable[[], bool] = lambda: False
-    """Whether resources of a directory or a cluster were in force before. A new etcd must not remove them either."""
+    mark: Path | None = None
+    """A file of the state directory with the prefix. It records that this etcd had a configuration, so that a starting
+    control plane does not mistake a lost configuration for an empty one, and remove all policies."""
+    shared_mark: Path | None = None
+    """The same in the shared state, for any store of the mesh."""
+    memory: LastValidResourceStore | None = None
+    """Gets the policies, for a later start with another store."""
+    work: Work = inline
     name: str = attrs.field(default="etcd", init=False)
     shared: ConfigurationHistory = attrs.field(factory=ConfigurationHistory, init=False)
     recorded: ConfigurationHistory = attrs.field(factory=ConfigurationHistory, init=False)
@@ -90,7 +98,19 @@ class EtcdStore:
     _files: FileSource = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        self._files = FileSource(self.with_settings(self), lambda: self._changes, run_sync=inline)
+        self._files = FileSource(
+            self.with_settings(self), lambda: self._changes, run_sync=self._run_sync, after=self._save
+        )
+
+    async def _run_sync(self, function: Callable[[], T], /) -> T:
+        """Read the head directly, because other tasks replace it. Only saving uses a thread."""
+        is_saving = function == self._save and self.memory is not None
+        return await (self.work if is_saving else inline)(function)
+
+    def _save(self) -> bool:
+        is_saved = self.memory is None or self.memory.save()
+        self._mark_configuration()
+        return is_saved
 
     @property
     def _head_key(self) -> str:
@@ -152,7 +172,17 @@ class EtcdStore:
             for name in self._missing
         )
         stale = "the content of some files is missing in etcd" if missing else ""
-        return SourceSet(self.name, self.content.entries, missing, self._uncertain, stale=stale)
+        sources = SourceSet(self.name, self.content.entries, missing, self._uncertain, stale=stale)
+        if self.memory is not None:
+            self._keep_policies(self.memory, sources)
+        return sources
+
+    def _keep_policies(self, memory: LastValidResourceStore, sources: SourceSet) -> None:
+        """The other resources, such as Secrets, stay off the disk."""
+        entries = [entry for entry in sources.entries if entry.key is not None and is_compared(entry.key)]
+        digests = {entry.file: self.shared.digests[entry.file] for entry in entries}
+        texts = {name: (digest, self._texts[digest]) for name, digest in digests.items()}
+        memory.keep(attrs.evolve(sources, entries=entries), texts, self._loader)
 
     def _check_routes(self, texts: Mapping[str, bytes | None]) -> None:
         """Refuse a route that would be held back: no record tells a starting control plane which routes have run."""
@@ -187,9 +217,10 @@ class EtcdStore:
             # A head that another task has taken in the meantime can be newer or older.
             if self._head is before:
                 break
-        if head is None and self._had_configuration():
+        if head is None and self._awaits_change:
             # A new replica has no other record of the previous store.
-            self._write_marks()
+            self._write_mark(self.shared_mark)
+        if head is None and self._had_configuration():
             raise SourceLost(self.name, f"the configuration is missing in etcd (key {self._head_key})")
         self._adopt(history, head)
         return revision
@@ -233,26 +264,38 @@ class EtcdStore:
         self._uncertain = (*self._missing, *uncertain_files(self.content.entries))
         self.shared, self._head = history, head
         if head is not None:
-            self._write_marks()
+            self._write_mark(self.shared_mark)
+        self._mark_configuration()
         self._changes.changed()
 
+    @property
+    def _awaits_change(self) -> bool:
+        """Whether the previous store of the state directory is still in force."""
+        return self.memory is not None and self.memory.is_frozen
+
     def _had_configuration(self) -> bool:
-        """Whether the mesh had one in any store, also under another prefix."""
-        return self._head is not None or any(map(self._is_marked, self.marks)) or self.had_other_store()
+        return (
+            self._head is not None
+            or self._read_mark(self.mark) in (b"", self.prefix.encode())
+            or self._read_mark(self.shared_mark) is not None
+        )
 
-    def _is_marked(self, mark: Path) -> bool:
+    def _read_mark(self, mark: Path | None) -> bytes | None:
         try:
-            return files.read(mark) is not None
+            return None if mark is None else files.read(mark)
         except OSError:
-            # An unreadable mark is not a missing one.
-            return True
+            # An unreadable mark is not a missing one. It may have any prefix.
+            return b""
 
-    def _write_marks(self) -> None:
-        for mark in self.marks:
-            # A full disk must not prevent a change.
-            with suppress(OSError, ConfigError):
-                if files.read(mark) != self.prefix.encode():
-                    files.write(files.ensure_directory(mark.parent) / mark.name, self.prefix.encode())
+    def _mark_configuration(self) -> None:
+        if self._head is not None and not self._awaits_change:
+            self._write_mark(self.mark)
+
+    def _write_mark(self, mark: Path | None) -> None:
+        # A full disk must not prevent a change.
+        with suppress(OSError, ConfigError):
+            if mark is not None and files.read(mark) != self.prefix.encode():
+                files.write(files.ensure_directory(mark.parent) / mark.name, self.prefix.encode())
 
     # Methods of ``WritableStore``.
 

@@ -8,9 +8,9 @@ import pytest
 import trio
 
 from meshd.app.control.settings import ControlSettings
-from meshd.app.control.store_url import ETCD_MARK, SCHEME, SHARED_ETCD_MARK, find_etcd, is_etcd, services_of
+from meshd.app.control.store_url import SCHEME, SHARED_ETCD_MARK, find_etcd, is_etcd, services_of
 from meshd.app.control.stores import open_store
-from meshd.config.documents.source import LosableSource, Source, SourceLost, SourceSet
+from meshd.config.documents.source import Source, SourceLost, SourceSet
 from meshd.control.sources.kubernetes.events import PodEvents
 from meshd.errors import ConfigError
 from meshd.net.address import Address
@@ -80,46 +80,18 @@ async def published_names(source: Source) -> list[str]:
     return [Path(entry.file).name for entry in sets[-1].entries]
 
 
-async def test_a_new_etcd_does_not_remove_the_resources_of_the_previous_store(tmp_path, monkeypatch, autojump_clock):
-    store, state, etcd = tmp_path / "mesh", tmp_path / "state", FakeEtcd().install(monkeypatch)
-    store.mkdir()
-    state.mkdir()
-    assert await published_names(source_of(store, state)) == []
-    assert await published_names(source_of(etcd, state)) == [], "there is nothing to lose"
-
-    (store / "policy.yaml").write_text(POLICY)
-    assert await published_names(source_of(store, state)) == ["policy.yaml"]
-    source = source_of(etcd, state)
-    with pytest.raises(SourceLost, match=r"missing in etcd.*meshd accept-loss etcd"):
-        await published_names(source)
-    assert isinstance(source, LosableSource)
-    assert await source.accept_loss()
-    assert await published_names(source_of(etcd, state)) == []
-
-
-async def test_another_prefix_does_not_remove_the_resources_of_an_etcd(tmp_path, monkeypatch, autojump_clock):
-    etcd = FakeEtcd().install(monkeypatch)
-    (tmp_path / ETCD_MARK).write_text("shop/")
-    with pytest.raises(SourceLost, match="missing in etcd"):
-        await published_names(source_of(etcd, tmp_path))
-
-
-async def test_an_empty_directory_does_not_remove_the_resources_of_an_etcd(tmp_path, autojump_clock):
-    store, state = tmp_path / "mesh", tmp_path / "state"
-    store.mkdir()
-    state.mkdir()
-    await published_names(source_of(store, state))
-    (state / ETCD_MARK).write_text("shop/")
-    source = source_of(store, state)
-    with pytest.raises(SourceLost, match=r"was in etcd before.*meshd accept-loss files.*policies"):
-        await published_names(source)
-    assert await source.accept_loss()
-    assert await published_names(source) == []
-    assert await published_names(source_of(store, state)) == [], "the next start knows that the loss was accepted"
-
-    (state / ETCD_MARK).write_text("shop/")
-    (store / "policy.yaml").write_text(POLICY)
-    assert await published_names(source_of(store, state)) == ["policy.yaml"]
+async def test_an_etcd_keeps_only_its_policies_on_the_disk(tmp_path, monkeypatch, autojump_clock):
+    secret = "{apiVersion: v1, kind: Secret, metadata: {name: key}, stringData: {key: private}}"
+    store = source_of(FakeEtcd().install(monkeypatch), tmp_path)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(store.run, lambda _: None)
+        await store.catch_up()
+        await store.replace({"policy.yaml": POLICY.encode(), "secret.yaml": secret.encode()}, {})
+        await store.catch_up()
+        nursery.cancel_scope.cancel()
+    saved = [file.read_text() for file in (tmp_path / "last-good").iterdir()]
+    assert POLICY in saved
+    assert secret not in saved
 
 
 async def test_a_new_replica_learns_of_the_previous_store(tmp_path, monkeypatch, autojump_clock):

@@ -13,7 +13,7 @@ import pytest
 from meshd.config.documents.directory import DirectoryStore
 from meshd.config.documents.removals import is_policy
 from meshd.config.documents.source import SourceLost
-from meshd.config.yaml.document import CLUSTER_PREFIX, Key
+from meshd.config.yaml.document import Key
 from meshd.config.yaml.loader import Loader
 from meshd.control.sources.last_valid import RECORD, LastValidResourceStore
 from meshd.control.sources.merger import SourceMerger
@@ -536,19 +536,6 @@ def test_an_empty_store_is_lost_under_another_spelling(process, monkeypatch):
         process.restart()
 
 
-def test_an_empty_directory_does_not_remove_the_policies_of_a_cluster(process):
-    process.memory.save()
-    index = process.home / "state/index.json"
-    index.write_text(index.read_text().replace(f"{process.root}/", CLUSTER_PREFIX))
-    (process.home / "state" / RECORD).unlink()
-    shutil.rmtree(process.root)
-    process.root.mkdir()
-    with pytest.raises(SourceLost, match="was in Kubernetes before"):
-        process.start()
-    process.write("r.yaml", policy("r"))
-    assert process.after(10) == "r"
-
-
 def test_an_error_of_the_file_system_makes_the_set_stale(process, monkeypatch):
     def fail(_path):
         raise OSError(errno.EIO, "input/output error")
@@ -560,22 +547,23 @@ def test_an_error_of_the_file_system_makes_the_set_stale(process, monkeypatch):
     assert (process.after(1), process.sources.stale) == ("pq", "")
 
 
-@pytest.mark.parametrize("moved", ["link", "store"])
-def test_a_move_breaks_a_relative_link(process, moved):
+def test_a_move_breaks_a_relative_link(process):
     process.write("../volume/r.yaml", policy("r"))
     (process.root / "team").symlink_to("../volume")
     process.after(1)
-    if moved == "store":
-        os.renames(process.root, process.home / "srv/store")
-        process.root = process.home / "srv/store"
-        with pytest.raises(SourceLost):
-            process.restart()
-    else:
-        os.renames(process.root / "team", process.root / "teams/team")
-        assert process.after(10) == "pqr"
-        assert "teams/team: error" in process.messages
-        process.delete("teams/team")
-        assert process.after(4) == "pq"
+    os.renames(process.root / "team", process.root / "teams/team")
+    assert process.after(10) == "pqr"
+    assert "teams/team: error" in process.messages
+    process.delete("teams/team")
+    assert process.after(4) == "pq"
+
+
+def test_an_error_in_another_directory_is_not_compared_with_the_previous_one(process):
+    process.root = process.home / "other"
+    process.write("p.yaml", "kind: [")
+    process.write("r.yaml", policy("r"))
+    process.restart()
+    assert process.after(10) == "r"
 
 
 @pytest.mark.parametrize(

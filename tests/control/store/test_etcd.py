@@ -89,10 +89,7 @@ async def planes(
             # After a timeout the store takes a new client. A write that still uses the old one leaves an idle connection.
             return clients.enter_context(closing(EtcdClient(services_of(at), at.login, outside)))
 
-        found = [
-            StoreReader(EtcdStore(connect, at.prefix, context.wall_clock, marks=(mark,) if mark else ()))
-            for _ in range(count)
-        ]
+        found = [StoreReader(EtcdStore(connect, at.prefix, context.wall_clock, mark=mark)) for _ in range(count)]
         for reader in found:
             nursery.start_soon(reader.run)
         yield found

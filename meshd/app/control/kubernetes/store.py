@@ -55,8 +55,6 @@ def create_store_source(
     memory: RecordingMemory,
     deps: ProcessDependencies,
     events: PodEvents,
-    *,
-    previous_policies: tuple[str, ...],
 ) -> ClusterStore:
     """The source for the settings' store. ``history`` and ``memory`` remember the content of its resources.
 
@@ -75,7 +73,6 @@ def create_store_source(
         context,
         lambda store: with_settings_of(store, settings.mesh),
         identity_file=source_file(settings.state_directory / CLUSTER_IDS, "store"),
-        previous_policies=previous_policies,
         last_good=memory,
         work=deps.work,
         events=events,

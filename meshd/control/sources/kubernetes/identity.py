@@ -80,8 +80,6 @@ class ClusterIdentity:
     objects: Objects
     file: Path | None
     """None: a restart forgets the cluster."""
-    previous_policies: Collection[str] = ()
-    """The addresses of the policies that were in force from another store. The first cluster must have them too."""
     _known: _KnownCluster = attrs.field(default=_KnownCluster("", ()), init=False)
     _saved: _KnownCluster | None = attrs.field(default=None, init=False)
     _is_lost: bool = attrs.field(default=False, init=False)
@@ -91,7 +89,7 @@ class ClusterIdentity:
         """Check a server with these types before its objects are read.
 
         Raises:
-            SourceLost: it is another cluster or replaces another store, and does not have all known objects yet.
+            SourceLost: it is another cluster, and does not have all known objects yet.
             ServiceError, UnreadableState: this cannot be decided.
         """
         if self._saved is None and self.file is not None:
@@ -101,11 +99,7 @@ class ClusterIdentity:
             self._is_lost = True
             if missing := await _find_missing(server, resources, self._known.addresses):
                 raise SourceLost(self.objects.name, f"the cluster was created again, and lacks {first_names(missing)}")
-        if missing := await _find_missing(server, resources, self.previous_policies):
-            self._is_lost = True
-            problem = f"the cluster lacks policies of the previous store ({first_names(missing)})"
-            raise SourceLost(self.objects.name, problem)
-        self._known, self._is_lost, self.previous_policies = attrs.evolve(self._known, uid=uid), False, ()
+        self._known, self._is_lost = attrs.evolve(self._known, uid=uid), False
 
     async def confirm(self, server: ApiServer, *, before_removal: bool = True) -> None:
         """Check that the server still belongs to the admitted cluster.
@@ -125,7 +119,7 @@ class ClusterIdentity:
     def accept_loss(self) -> bool:
         """Admit the new cluster as it is. Return False if there is none."""
         if self._is_lost:
-            self._known, self.previous_policies = _KnownCluster("", ()), ()
+            self._known = _KnownCluster("", ())
         return self._is_lost
 
     def note_published(self) -> None:

@@ -154,7 +154,7 @@ class KubernetesSource:
         watched: The kinds to read.
         rank, mark, cluster: See ``Objects``.
         memory: Stores the cluster's objects; None: they are not stored.
-        identity_file, previous_policies: See ``ClusterIdentity``.
+        identity_file: See ``ClusterIdentity``.
         last_good: See ``Objects``. The source tells it when to save.
         work: Saves in a thread.
         events: Gets the events of this cluster's pods on demand.
@@ -173,7 +173,6 @@ class KubernetesSource:
         cluster: str = "",
         memory: ClusterObjectCache | None = None,
         identity_file: Path | None = None,
-        previous_policies: tuple[str, ...] = (),
         last_good: LastGoodStore | None = None,
         work: Work = inline,
         events: PodEvents | None = None,
@@ -187,7 +186,7 @@ class KubernetesSource:
         self.objects = Objects(
             name, rank=rank, mark=mark, cluster=cluster, last_good=last_good, keeps_texts=memory is not None
         )
-        self._identity = ClusterIdentity(self.objects, identity_file, previous_policies)
+        self._identity = ClusterIdentity(self.objects, identity_file)
         self._changes = _Changes()
         self._save = None if last_good is None else last_good.save
         self._work = work
