@@ -23,7 +23,7 @@ from meshd.app.control.backup.archive import (
     root_ids,
     unpack,
 )
-from meshd.app.control.backup.create import Installation, create_complete_backup
+from meshd.app.control.backup.create import Installation, create_complete_backup, find_greater_part
 from meshd.app.control.backup.location import Location, read_location
 from meshd.app.control.backup.restore import CONFIGURATION, REPLACEABLE_PARTS, Restore, RestoreOptions
 from meshd.app.control.backup.settings import read_settings, store_variables
@@ -43,7 +43,7 @@ from meshd.control.state.names import SIGNING_ROOT
 from meshd.disk import bounded, files
 from meshd.errors import UNUSABLE, ConfigError, StartError
 from meshd.streams import require_delivery
-from meshd.text import format_count
+from meshd.text import first_names, format_count
 
 CHART_SECRET = ServiceAddress("meshd-system", "meshd-state")
 
@@ -121,14 +121,19 @@ def backup(
     """Save the CA, tokens, bans, operators and the configuration in one file. The control plane can keep running.
 
     With sudo, the file also includes the systemd units' settings. Keep it secret: it contains the CA's private key.
-    If the store lacks a resource that is in force, or has it with an error, the command fails and leaves FILE as it is.
+    It has the resources that are in force, and beside them the files with errors. Exit code 1: it was written, but
+    lacks something that the mesh needs. It never replaces a more complete backup.
 
     Example: meshd backup meshd-backup.tar.gz
 
     Example for Kubernetes: meshd backup meshd-backup.tar.gz --store kubernetes://
     """
     if verify:
-        print_message(f"{file} is intact: {describe(read_backup(file))}")
+        archive = read_backup(file)
+        _print_warnings(archive)
+        if archive.missing:
+            raise StartError(f"{file} is incomplete: {_describe_missing(archive)}", exit_code=UNUSABLE)
+        print_message(f"{file} is intact: {describe(archive)}")
         return
     previous = _check_output(file)
     installation = place.find_installation()
@@ -154,9 +159,33 @@ def backup(
     else:
         _write(Path(file), data)
     print_message(f"saved {describe(created)}; keep the file secret, and copy it to another machine")
+    _print_warnings(created)
+    if created.missing:
+        raise StartError(f"the backup is incomplete: {_describe_missing(created)}", exit_code=1)
+
+
+def _print_warnings(archive: Backup) -> None:
+    """Name the differences between the configuration of a backup and the store that it was made from."""
+    if archive.replaced:
+        print_message(
+            f"warning: the backup has the versions that were in force, because {first_names(archive.replaced)}"
+        )
+    if archive.unapplied:
+        names = first_names(archive.unapplied)
+        print_message(f"warning: files that were not in force are in the archive's directory unapplied: {names}")
+    for name, reason in archive.unreadable.items():
+        print_message(f"warning: the backup has only what was in force from the store's path {name}: {reason}")
+
+
+def _describe_missing(archive: Backup) -> str:
+    return first_names(archive.missing.values())
 
 
 def _check_replaceable(file: str, previous: Backup, created: Backup, abandon_root: str, *, has_units: bool) -> None:
+    # A damaged CA looks like another one, and --abandon-root must not let it replace an intact one.
+    is_other_mesh = "state/ca" not in created.missing and lost_root(previous.state, created.state)
+    if not is_other_mesh and (part := find_greater_part(previous, created)):
+        raise StartError(f"{file} was not overwritten, because it has {part}. Use another name for this backup")
     if (root := lost_root(previous.state, created.state)) not in ("", abandon_root):
         raise StartError(
             f"{file} was not overwritten, because it is the backup of another CA (root {root}), and may be its only copy. If the mesh "
@@ -292,6 +321,9 @@ def restore(
         print_message(f"saved the current data in {path}")
 
     print_message(f"the backup has {describe(archive)}")
+    _print_warnings(archive)
+    for problem in archive.missing.values():
+        print_message(f"warning: the backup is incomplete: {problem}")
     options = RestoreOptions(
         print_message, save_present, suffix, replace or (), not no_proxies, dry_run, keep_tokens, keep_configuration
     )

@@ -112,7 +112,7 @@ def test_the_table_is_consistent(tmp_path):
 
 
 @rows(KEPT_FILES)
-async def test_the_check_names_the_file_and_no_backup_or_copy_accepts_it(tmp_path, row):
+async def test_the_check_names_the_file_as_a_backup_does_and_no_copy_accepts_it(tmp_path, row):
     path, check, etcd = example_path(tmp_path, row), StateCheck(tmp_path), FakeEtcd()
     for damage in damages_of(row):
         if damage == "too large" and row.limit > files.MAX_FILE_SIZE:
@@ -121,8 +121,7 @@ async def test_the_check_names_the_file_and_no_backup_or_copy_accepts_it(tmp_pat
             (line,) = check.lines()
             assert (line.state, str(path) in line.details[0], row.loss in line.hint) == ("error", True, True), damage
             if row.backup is InBackup.RESTORED:
-                with suppress(OSError):
-                    assert str(path) in (await DirectoryState(tmp_path, None).read()).problem, damage
+                assert str(path) in str((await DirectoryState(tmp_path, None).read()).problems), damage
             if row.name in NAMES:
                 with pytest.raises(UnreadableState):
                     await Checkpoint(tmp_path, FakeClient(etcd), inline, (row.name,)).save()

@@ -3,7 +3,6 @@
 import base64
 import json
 import os
-import signal
 import urllib.request
 
 import pytest
@@ -37,21 +36,12 @@ def backup_has_the_policy(trial):
     assert unpack((trial.home / "backup.tar.gz").read_bytes()).store == {"mesh.yaml": DENY.encode()}
 
 
-def store_is_unmounted(trial):
+def state_file_is_damaged(trial):
     control, good = first_backup(trial)
     control.stop()
-    (trial.home / "store").rename(trial.home / "unmounted")
-    (trial.home / "store").mkdir()
-    trial.judge("backup", "backup.tar.gz", "--state", "state", says="default/nobody is missing")
-    assert (trial.home / "backup.tar.gz").read_bytes() == good
-
-
-def control_plane_does_not_read_an_edit(trial):
-    control, good = first_backup(trial)
-    control.signal(signal.SIGSTOP)
-    trial.write("store/mesh.yaml", resource("AuthorizationPolicy", "nobody", "{rules: [{}]}"))
-    trial.judge("backup", "backup.tar.gz", "--state", "state", says="has not confirmed the latest edits")
-    assert (trial.home / "backup.tar.gz").read_bytes() == good
+    trial.write("state/last-good/index.json", "[")
+    trial.judge("backup", "new.tar.gz", "--state", "state", says="the backup is incomplete")
+    assert unpack((trial.home / "new.tar.gz").read_bytes()).store == unpack(good).store
 
 
 def backup_is_intact(trial):
@@ -223,8 +213,7 @@ def bug_report_file_exists(trial):
 
 SCENARIOS = {
     ("backup", "yes"): backup_has_the_policy,
-    ("backup", "no"): store_is_unmounted,
-    ("backup", "unknown"): control_plane_does_not_read_an_edit,
+    ("backup", "no"): state_file_is_damaged,
     ("backup --verify", "yes"): backup_is_intact,
     ("backup --verify", "no"): backup_is_cut,
     ("restore", "yes"): restore_into_new_directories,

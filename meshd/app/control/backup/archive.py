@@ -4,6 +4,7 @@
 ``backup.json``    the format, the origin, and the SHA-256 hash of each other file
 ``state/...``      a state directory, without encryption
 ``store/...``      the configuration, as a directory for ``--store``
+``unapplied/...``  the files of the store whose content was not in force. A restore ignores them.
 ``settings/...``   the files of the systemd units, by their paths below ``/``
 =================  ===========================================================================
 """
@@ -16,7 +17,7 @@ import io
 import json
 import tarfile
 import zlib
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Final, cast
 
@@ -35,12 +36,16 @@ from meshd.protocol.snapshot.codec import cached_codec
 from meshd.text import json_object
 from meshd.units import MIB
 
-FORMAT: Final = 1
+FORMAT: Final = 2
+"""That of a backup with ``missing`` parts, which earlier releases would restore as a complete one."""
+COMPLETE_FORMAT: Final = 1
 MANIFEST: Final = "backup.json"
 GZIP_START: Final = b"\x1f\x8b"
 MAX_BACKUP_SIZE: Final = 1024 * MIB
 """The size of all files before compression. They are in memory together."""
-PARTS: Final = ("state", "store", "settings")
+PARTS: Final = ("state", "store", "settings", "unapplied")
+WHOLE_STORE: Final = "store"
+"""The key in ``Backup.missing`` for resources in force that the backup does not have."""
 YAML_1_1_RELEASES: Final = ("0.1.", "0.2.", "0.3.", "0.4.", "0.5.")
 
 Files = Mapping[str, bytes]
@@ -71,11 +76,19 @@ class Backup:
     """For the settings and their directories."""
     mesh: str = ""
     """The ID of a shared state. With the same ID, control planes write their later bans back if it was lost."""
+    unapplied: Files = attrs.field(factory=dict, repr=False)
+    """Files of the store as they were. ``store`` has what was in force in their place."""
+    replaced: tuple[str, ...] = ()
+    """The resources that come from the control plane's saved copy, each with the reason."""
+    unreadable: Mapping[str, str] = attrs.field(factory=dict)
+    """The files and directories of the store that could not be read, with the reasons."""
+    missing: Mapping[str, str] = attrs.field(factory=dict)
+    """What the mesh needs, and the backup has no usable form of: paths in the archive, with the reasons."""
 
 
 @attrs.frozen
 class _Manifest:
-    """No field has a default, because the codec leaves out defaults, and the readers of all releases need every field."""
+    """The codec leaves out defaults, so a field that the reader of any release needs has none."""
 
     format: int
     time: float
@@ -84,6 +97,9 @@ class _Manifest:
     mesh: str
     permissions: Mapping[str, Permissions]
     sha256: Mapping[str, str]
+    replaced: tuple[str, ...] = ()
+    unreadable: Mapping[str, str] = attrs.field(factory=dict)
+    missing: Mapping[str, str] = attrs.field(factory=dict)
 
 
 def pack(backup: Backup) -> bytes:
@@ -91,7 +107,18 @@ def pack(backup: Backup) -> bytes:
     contents = {f"{part}/{name}": data for part in PARTS for name, data in sorted(getattr(backup, part).items())}
     location = backup.location.to_saved() if backup.location else None
     manifest = cached_codec(_Manifest).write(
-        _Manifest(FORMAT, backup.time, backup.release, location, backup.mesh, backup.permissions, _hashes(contents))
+        _Manifest(
+            FORMAT if backup.missing else COMPLETE_FORMAT,
+            backup.time,
+            backup.release,
+            location,
+            backup.mesh,
+            backup.permissions,
+            _hashes(contents),
+            backup.replaced,
+            backup.unreadable,
+            backup.missing,
+        )
     )
     output = io.BytesIO()
     with tarfile.open(fileobj=output, mode="w:gz", compresslevel=6) as archive:
@@ -159,16 +186,27 @@ def _parse(manifest: _Manifest, contents: Files) -> Backup:
     for name in sorted(expected.keys() | found.keys()):
         if expected.get(name) != found.get(name):
             raise ConfigError(f"the backup is damaged: {name!r} was {'changed' if name in found else 'removed'}")
-    for name in (*found, *manifest.permissions):
+    for name in (*found, *manifest.permissions, *manifest.missing):
         if {"", ".", ".."} & {*name.split("/")}:
             raise ConfigError(f"the backup is damaged: {name!r} is not a relative path")
-    state, store, settings = (
+    state, store, settings, unapplied = (
         {name.removeprefix(f"{part}/"): data for name, data in contents.items() if name.startswith(f"{part}/")}
         for part in PARTS
     )
     location = manifest.location.to_location() if manifest.location else None
     return Backup(
-        manifest.time, manifest.release, location, state, store, settings, manifest.permissions, manifest.mesh
+        manifest.time,
+        manifest.release,
+        location,
+        state,
+        store,
+        settings,
+        manifest.permissions,
+        manifest.mesh,
+        unapplied,
+        manifest.replaced,
+        manifest.unreadable,
+        manifest.missing,
     )
 
 
@@ -190,6 +228,11 @@ def check_ca(backup: Backup) -> None:
             raise ConfigError(f"the CA is damaged: {error}") from error
         if not is_pair:
             raise ConfigError("the CA is damaged: ca/key.pem is not the key of ca/root.pem")
+
+
+def is_within(name: str, paths: Iterable[str]) -> bool:
+    """Whether a file is one of these paths, or below one. The path "." stands for all files."""
+    return any(path in (name, ".") or name.startswith(f"{path}/") for path in paths)
 
 
 def differences(wanted: Files, present: Files) -> dict[str, bytes | None]:

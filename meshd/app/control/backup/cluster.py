@@ -131,7 +131,7 @@ class ClusterConfiguration:
         }:
             raise ConfigError(
                 f"the cluster has lost the CRDs of {first_names(sorted(missing))}, and so resources that are in force: "
-                "install the chart, and restore them before the next backup"
+                "install the chart, and restore them from an earlier backup"
             )
 
     async def check_identity(self, state: Path) -> None:

@@ -51,6 +51,8 @@ class DirectoryConfiguration:
     root: Path
     state: Path
     deps: ProcessDependencies
+    unreadable: dict[str, str] = attrs.field(factory=dict, init=False)
+    """The paths that the last ``read`` has left out, with the reasons."""
 
     select = staticmethod(differences)
 
@@ -64,10 +66,11 @@ class DirectoryConfiguration:
         state = self.state.resolve()
 
         def is_wanted(path: Path) -> bool:
-            return path.resolve() != state if path.is_dir() else has_suffix(path)
+            return path.resolve() != state if os.path.isdir(path) else has_suffix(path)  # noqa: PTH112 - never raises
 
         async def read_once() -> Files | None:
-            contents = read_directory(self.root, is_wanted)
+            self.unreadable.clear()
+            contents = read_directory(self.root, is_wanted, self.unreadable)
             return None if (self.state / JOURNAL).exists() else contents
 
         return await read_stable(read_once, self.place)

@@ -11,26 +11,36 @@ import attrs
 import trio
 
 from meshd import __version__
-from meshd.app.control.backup.archive import MAX_BACKUP_SIZE, Backup, Files, check_ca
+from meshd.app.control.backup.archive import MAX_BACKUP_SIZE, WHOLE_STORE, Backup, Files, check_ca, is_within
 from meshd.app.control.backup.cluster import ClusterConfiguration
-from meshd.app.control.backup.configuration import EtcdConfiguration, open_configuration
-from meshd.app.control.backup.in_force import Cause, Gap, find_gaps, reader_record, recorded_versions
+from meshd.app.control.backup.configuration import DirectoryConfiguration, open_configuration
+from meshd.app.control.backup.in_force import (
+    LAST_GOOD,
+    Cause,
+    Gap,
+    fill_gaps,
+    find_gaps,
+    policies_of,
+    reader_record,
+    recorded_versions,
+)
 from meshd.app.control.backup.location import Location, read_location
 from meshd.app.control.backup.settings import read_permissions, read_settings
 from meshd.app.control.backup.state import open_state
 from meshd.app.control.preflight import LOCK_FILE, is_locked
-from meshd.app.control.store_url import PREFIX, check_store, is_etcd
+from meshd.app.control.store_url import ETCD_MARK, PREFIX, check_store, is_etcd
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.config.documents.files import as_typed
 from meshd.config.documents.readings import REMOVAL_REST
+from meshd.config.documents.removals import is_policy
 from meshd.config.documents.version import pause_after_move
 from meshd.config.model.discovery.endpoints import ENDPOINT_KINDS
+from meshd.config.yaml.document import CLUSTER_PREFIX
 from meshd.control.sources.files import MAX_FOLLOW_UP_DELAY
-from meshd.control.sources.last_valid import Versions
-from meshd.errors import ConfigError
+from meshd.control.sources.last_valid import INDEX, Versions
+from meshd.errors import ConfigError, MeshdError
 from meshd.text import first_names
 from meshd.units import MIB, SECONDS
-from meshd.unknown import Unknown, UnknownResult
 
 EDIT_TIMEOUT: Final = REMOVAL_REST + MAX_FOLLOW_UP_DELAY
 """The time in which a control plane publishes a removal, and records it."""
@@ -51,11 +61,11 @@ class Installation:
 
 
 async def create_backup(installation: Installation, deps: ProcessDependencies) -> Backup:
-    """Read all parts, and check them.
+    """Read all parts as they are, and note what is damaged or cannot be read.
 
     Raises:
-        ConfigError: a part is missing or damaged.
-        ServiceError: etcd or the API server does not respond.
+        ConfigError: there is no state, the flags do not fit it, or the files are too large.
+        ServiceError: the server with the state does not respond.
     """
     backup, location, root = Backup(deps.wall_clock(), __version__), installation.location, installation.root
     if root is not None:
@@ -65,29 +75,57 @@ async def create_backup(installation: Installation, deps: ProcessDependencies) -
         return backup
     with installation.as_service():
         source = open_state(location, installation.state, deps)
-        state, mesh, problem = await source.read()
+        state, mesh, problems = await source.read()
         if not state:
             raise ConfigError(f"there is no state in {source.place}: use the same flags as the control plane")
-        check_ca(attrs.evolve(backup, state=state))
-        if problem:
-            raise ConfigError(f"the backup would be incomplete: {problem}")
+        missing = {f"state/{name}": problem for name, problem in problems.items()}
+        backup = attrs.evolve(backup, location=location, state=state, mesh=mesh, missing=missing)
+        try:
+            check_ca(backup)
+        except ConfigError as error:
+            backup = _with_missing(backup, "state/ca", str(error))
         if location.key is None:
             _check_same_store(location, installation.state)
-        # The directory of `meshd up` need not exist. The record tells whether it had resources.
-        if location.is_directory and (location.store.exists() or not _is_recorded_directory(location, state)):
+        # The record stands in for its own directory. That of `meshd up` need not even exist.
+        if location.is_directory and not _is_recorded_directory(location, state):
             check_store(location.store)
-        async with open_configuration(location, installation.state, deps) as configuration:
-            store = await configuration.read()
-            if isinstance(configuration, EtcdConfiguration) and configuration.is_lost(installation.state, state):
-                raise ConfigError("etcd has lost the configuration: restore it before the next backup")
-            if isinstance(configuration, ClusterConfiguration):
-                await configuration.check_kinds(key for key, _ in recorded_versions(state, of_cluster=True))
-                if location.key is None:
-                    await configuration.check_identity(installation.state)
-    backup = attrs.evolve(backup, location=location, state=state, store=store, mesh=mesh)
-    if sum(len(data) for part in (state, store, backup.settings) for data in part.values()) > MAX_BACKUP_SIZE:
+        backup = await _add_configuration(backup, location, installation.state, deps)
+    if sum(len(data) for part in (state, backup.store, backup.settings) for data in part.values()) > MAX_BACKUP_SIZE:
         raise ConfigError(f"the files are larger than {MAX_BACKUP_SIZE // MIB} MiB, the limit of a backup")
     return backup
+
+
+def _with_missing(backup: Backup, name: str, problem: str) -> Backup:
+    return attrs.evolve(backup, missing={name: problem, **backup.missing})
+
+
+async def _add_configuration(backup: Backup, location: Location, state: Path, deps: ProcessDependencies) -> Backup:
+    """No fault of the store prevents the backup of the state."""
+    try:
+        async with open_configuration(location, state, deps) as configuration:
+            backup = attrs.evolve(backup, store=await configuration.read())
+            if isinstance(configuration, DirectoryConfiguration):
+                backup = attrs.evolve(backup, unreadable=configuration.unreadable)
+            elif isinstance(configuration, ClusterConfiguration):
+                await configuration.check_kinds(key for key, _ in _versions_of(backup))
+                if location.key is None:
+                    await configuration.check_identity(state)
+            elif configuration.is_lost(state, backup.state):
+                backup = _with_missing(backup, WHOLE_STORE, "etcd has lost the configuration")
+    except* (MeshdError, OSError) as group:
+        if location.is_directory:
+            backup = attrs.evolve(backup, unreadable={".": _first_message(group)})
+        else:
+            backup = _with_missing(backup, WHOLE_STORE, _first_message(group))
+    if backup.unreadable and not _versions_of(backup):
+        if not _is_recorded_directory(location, backup.state) or f"state/{LAST_GOOD}/{INDEX}" in backup.missing:
+            problem = f"no saved copy replaces the unreadable paths of the store ({first_names(backup.unreadable)})"
+            backup = _with_missing(backup, WHOLE_STORE, problem)
+    return backup
+
+
+def _first_message(error: BaseException) -> str:
+    return _first_message(error.exceptions[0]) if isinstance(error, BaseExceptionGroup) else str(error)
 
 
 def _check_same_store(location: Location, state: Path) -> None:
@@ -120,44 +158,69 @@ async def create_complete_backup(installation: Installation, deps: ProcessDepend
     """Create a backup that has every resource in force. It waits for a running control plane to read recent edits.
 
     Raises:
-        ConfigError, ServiceError: as ``create_backup``, or the store lacks such a resource.
-        UnknownResult: the control plane does not confirm an edit.
+        ConfigError, ServiceError: as ``create_backup``.
     """
     first = backup = await create_backup(installation, deps)
-    first_gaps = gaps = _gaps_of(backup)
-    if not gaps:
+    if backup.location is None:
         return backup
+    first_gaps = gaps = _gaps_of(backup)
     with installation.as_service():
         lock = installation.state / LOCK_FILE
-        is_running = lock.exists() and is_locked(lock)
-        assert backup.location is not None
+        is_running = bool(gaps) and lock.exists() and is_locked(lock)
         is_own_store = _is_recorded_directory(backup.location, backup.state)
     deadline = trio.current_time() + EDIT_TIMEOUT + pause_after_move(len(_versions_of(backup)))
     while is_running and _may_close(gaps) and trio.current_time() < deadline:
         await trio.sleep(RETRY_INTERVAL)
         backup = await create_backup(installation, deps)
-        if not (gaps := _gaps_of(backup)):
-            return backup
+        gaps = _gaps_of(backup)
         # Instances may move all the time. The first reading counts once the control plane has followed it.
-        if all(gap.key.kind in ENDPOINT_KINDS for gap in first_gaps):
+        if gaps and all(gap.key.kind in ENDPOINT_KINDS for gap in first_gaps):
             if not _gaps_of(attrs.evolve(first, state=backup.state), among=first_gaps):
-                return attrs.evolve(backup, store=first.store)
-    if lost := [gap for gap in gaps if gap.cause is not Cause.EDITED]:
-        raise ConfigError(_incomplete_message(lost, is_running=is_running))
-    if reader_record(backup.state).held_since or not is_own_store:
-        raise ConfigError(_incomplete_message(gaps, is_running=is_running))
-    if is_running:
-        missing = f"the control plane has not confirmed the latest edits ({first_names(map(str, gaps))})"
-        raise UnknownResult([Unknown(missing, "run `meshd check`, and try again")], "no backup was written")
-    # The next start puts these valid edits in force.
-    return backup
+                backup, gaps = attrs.evolve(backup, store=first.store), []
+
+    is_holding = bool(_versions_of(backup) and reader_record(backup.state).held_since)
+    is_foreign = (
+        bool(gaps) and installation.location is not None and installation.location.is_directory and not is_own_store
+    )
+    if not (is_running or is_holding or is_foreign):
+        # The next start puts the valid edits in force.
+        gaps = [gap for gap in gaps if gap.cause is not Cause.EDITED]
+    if gaps or is_holding:
+        backup = fill_gaps(backup, _versions_of(backup), gaps, only_recorded=is_holding or is_foreign)
+    return _check_previous_store(backup)
+
+
+def _recorded_store(backup: Backup) -> str:
+    """The ``_store_id`` of the store that the record of the resources comes from."""
+    roots = reader_record(backup.state).roots
+    if any(file.startswith(CLUSTER_PREFIX) for _, file in recorded_versions(backup.state)):
+        roots = (CLUSTER_PREFIX,)
+    return _store_id(Location(Path(roots[0] if roots else ".")))
 
 
 def _versions_of(backup: Backup) -> Versions:
-    """Nothing is recorded for etcd, which accepts only valid resources, and marks its own loss."""
-    if backup.location is None or is_etcd(backup.location.store):
+    """The record of etcd is not needed: it accepts only valid resources, and marks its own loss."""
+    location = backup.location
+    if location is None or is_etcd(location.store) or _recorded_store(backup) != _store_id(location):
         return {}
-    return recorded_versions(backup.state, of_cluster=not backup.location.is_directory)
+    return recorded_versions(backup.state)
+
+
+def _check_previous_store(backup: Backup) -> Backup:
+    """Another type of store is not in force while it lacks policies, and cannot take the files of the previous one."""
+    assert backup.location is not None
+    # With its mark, this etcd has been in force. Earlier releases did not record it.
+    has_been_in_force = (
+        is_etcd(backup.location.store) and ETCD_MARK in backup.state and _recorded_store(backup) == "directory"
+    )
+    if _recorded_store(backup) == _store_id(backup.location) or has_been_in_force:
+        return backup
+    recorded = {key for key, _ in recorded_versions(backup.state) if is_policy(key)}
+    if recorded and (dropped := sorted(map(str, recorded - policies_of(backup.store)))):
+        return _with_missing(
+            backup, WHOLE_STORE, f"the store lacks policies of the previous one ({first_names(dropped)})"
+        )
+    return backup
 
 
 def _gaps_of(backup: Backup, among: Sequence[Gap] = ()) -> list[Gap]:
@@ -171,14 +234,26 @@ def _gaps_of(backup: Backup, among: Sequence[Gap] = ()) -> list[Gap]:
 
 
 def _may_close(gaps: Sequence[Gap]) -> bool:
-    return all(gap.cause is not Cause.INVALID for gap in gaps)
+    return any(gap.cause is not Cause.INVALID for gap in gaps)
 
 
-def _incomplete_message(gaps: Sequence[Gap], *, is_running: bool) -> str:
-    hint = "`meshd check` says how to correct this"
-    if not is_running:
-        hint = "restore or correct the files, or start the control plane if you have removed them on purpose"
-    return (
-        f"no backup was written, because the store lacks configuration that is in force: {first_names(map(str, gaps))}. "
-        f"If --store and --state are those of the control plane, {hint}"
-    )
+def find_greater_part(previous: Backup, created: Backup) -> str:
+    """What an earlier backup has that a new one should have too; "" if the new one may replace it."""
+    files = [f"state/{name}" for name in previous.state]
+    if previous.location is not None:
+        files.append(WHOLE_STORE)
+    usable = [name for name in files if not is_within(name, previous.missing)]
+    for name, problem in created.missing.items():
+        if any(is_within(file, (name,)) for file in usable):
+            return f"what the new one lacks: {problem}"
+    if names := [name for name in previous.store if is_within(name, created.unreadable) and name not in created.store]:
+        return f"files that cannot be read now: {first_names(names)}"
+    if (
+        previous.location is None
+        or created.location is None
+        or previous.location.to_saved() == created.location.to_saved()
+    ):
+        return ""
+    if dropped := sorted(map(str, policies_of(previous.store) - policies_of(created.store))):
+        return f"policies of the store {as_typed(previous.location.store)} that the present one lacks: {first_names(dropped)}"
+    return ""

@@ -13,7 +13,7 @@ import attrs
 
 from meshd import __version__
 from meshd.app.control.backup import rollback
-from meshd.app.control.backup.archive import Backup, Files, root_ids
+from meshd.app.control.backup.archive import WHOLE_STORE, Backup, Files, is_within, root_ids
 from meshd.app.control.backup.configuration import Changes, Configuration, DirectoryConfiguration, open_configuration
 from meshd.app.control.backup.create import Installation
 from meshd.app.control.backup.settings import (
@@ -93,6 +93,12 @@ class Restore:
             self._approve()
             self._write_settings(settings)
             return []
+        if WHOLE_STORE in self.backup.missing and not self.options.keep_configuration:
+            # A control plane with the CA but without the policies would allow everything.
+            raise ConfigError(
+                f"nothing was restored: the configuration of this backup is incomplete ({self.backup.missing[WHOLE_STORE]}). "
+                "Restore an earlier backup first, or put the configuration into the store, and add --keep-configuration"
+            )
         origin = self.backup.location
         if is_kubernetes(location.store) and not (origin and is_kubernetes(origin.store)) and self.backup.store:
             raise ConfigError(
@@ -146,7 +152,9 @@ class Restore:
         """Return whether the state must be written."""
         if not self.backup.state:
             return False
-        present, mesh, _ = await state.read()
+        present, mesh, problems = await state.read()
+        if not present and "ca" in problems and STATE not in self.options.replace:
+            raise ConfigError(f"nothing was restored: {problems['ca']}. To replace it, add --replace {STATE}")
         self._present = attrs.evolve(self._present, state=present, mesh=mesh)
         if present:
             roots = root_ids(present)
@@ -164,13 +172,28 @@ class Restore:
     async def _plan_configuration(self, store: Configuration) -> tuple[Changes, list[str]]:
         present = await store.read()
         self._present = attrs.evolve(self._present, store=present)
-        changes = store.select(self.backup.store, present)
+        unreadable = store.unreadable if isinstance(store, DirectoryConfiguration) else {}
+        # The backup does not tell whether it has all that was in an unreadable path, so nothing is removed there.
+        changes = {
+            name: text
+            for name, text in store.select(self.backup.store, present).items()
+            if text is not None or not is_within(name, self.backup.unreadable)
+        }
+        for name, reason in unreadable.items():
+            self.options.report(f"{name} in {store.place} cannot be read, and stays as it is: {reason}")
         if not changes:
             self.options.report(f"the configuration in {store.place} already has everything in the backup")
             return {}, []
         if self._keeps_configuration(store, present):
-            self._report_differences(store.place, changes, present)
+            readable = {name: text for name, text in changes.items() if not is_within(name, unreadable)}
+            self._report_differences(store.place, readable, present)
             return {}, []
+        if unreadable:
+            names = first_names((f"{name} ({reason})" for name, reason in unreadable.items()), MAX_LISTED_NAMES)
+            raise ConfigError(
+                f"nothing was restored: {store.place} cannot be compared with the backup, because of {names}. "
+                "Repair this, or use --keep-configuration"
+            )
         for name, target in store.link_targets(changes).items() if isinstance(store, DirectoryConfiguration) else ():
             self.options.report(f"{name} is linked, so restoring it writes {target}")
         if names := [name for name in changes if name in present]:
@@ -245,9 +268,8 @@ class Restore:
 
     async def _write_state(self, state: DirectoryState | RemoteState) -> None:
         now, keep_tokens = self.deps.wall_clock(), self.options.keep_tokens
-        backup = attrs.evolve(
-            self.backup, state=rollback.prepare_state(self.backup.state, now, keep_tokens=keep_tokens)
-        )
+        prepared = rollback.prepare_state(self.backup.state, now, keep_tokens=keep_tokens)
+        backup = attrs.evolve(self.backup, state={**rollback.placeholders(self.backup), **prepared})
         old = "" if self.options.dry_run else await state.write(backup, self.options.suffix, self._undo_log)
         self._report(f"the state in {state.place}" + (f"; the old directory is now {old}" if old else ""))
         for warning in rollback.warnings(self.backup.state, self._present.state, now, keep_tokens=keep_tokens):

@@ -6,9 +6,9 @@ import json
 from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
-from meshd.app.control.backup.archive import Files, root_ids
+from meshd.app.control.backup.archive import Backup, Files, is_within, root_ids
 from meshd.control.registry.proxies import RESTORED_MARK
-from meshd.control.state.table import InBackup, names_with
+from meshd.control.state.table import KEPT_FILES, InBackup, find_state_file, names_with
 from meshd.text import first_names, json_object, mask_unprintable
 
 MAX_LISTED_NAMES: Final = 50
@@ -23,6 +23,20 @@ def prepare_state(state: Files, now: float, *, keep_tokens: bool) -> Files:
         prepared[RESTORED_MARK] = b""
     used = json.dumps({"used": float(now), "used_by": "restore"}).encode()
     return prepared | {f"tokens/{name}.used": used for name in (() if keep_tokens else _unused_tokens(state, now))}
+
+
+def placeholders(backup: Backup) -> Files:
+    """Empty files for those that the backup could not read. A ban must stay unreadable, and not become a missing one."""
+    names = (name.removeprefix("state/") for name in backup.missing if name.startswith("state/"))
+    absent = (name for name in names if not any(is_within(file, (name,)) for file in backup.state))
+    return {name: b"" for name in absent if _is_noticed_if_empty(name)}
+
+
+def _is_noticed_if_empty(name: str) -> bool:
+    if (row := find_state_file(name)) is not None:
+        return row in KEPT_FILES and row.parse is not None
+    # A file in place of a directory cannot be listed.
+    return any(row.name == name and row.is_required for row in KEPT_FILES)
 
 
 def warnings(state: Files, present: Files, now: float, *, keep_tokens: bool) -> Iterator[str]:

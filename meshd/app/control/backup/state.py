@@ -6,10 +6,11 @@ import os
 import secrets
 import shutil
 import tempfile
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager, closing
 from functools import partial
 from pathlib import Path
+from types import MappingProxyType
 from typing import Final, NamedTuple
 
 import attrs
@@ -34,7 +35,7 @@ from meshd.control.replicas.kubernetes.client import SecretClient
 from meshd.control.replicas.state import REPORTS_PREFIX, is_shared_name
 from meshd.control.state.check import StateCheck, repair_hint
 from meshd.control.state.names import AUDIT_LOG, SIGNING_ROOT
-from meshd.control.state.table import KEPT_FILES, InBackup, names_with
+from meshd.control.state.table import KEPT_FILES, InBackup, find_state_file, names_with
 from meshd.disk import files
 from meshd.errors import ConfigError, MeshdError
 
@@ -50,21 +51,28 @@ class StateContent(NamedTuple):
 
     files: Files
     mesh: str = ""
-    problem: str = ""
-    """Why a backup of these files would be incomplete, with the fix."""
+    problems: Mapping[str, str] = MappingProxyType({})
+    """The files and directories that cannot be read or parsed, each with the reason and the fix."""
 
 
-def _find_problem(directory: Path) -> str:
-    kept = (each for each in KEPT_FILES if each.backup is InBackup.RESTORED)
-    for state_file, error in StateCheck(directory).find_unreadable(kept):
-        return f"{error}; {repair_hint(state_file)}"
-    return ""
-
-
-def _read_state(directory: Path) -> Files:
+def _read_state(directory: Path, problems: dict[str, str]) -> Files:
     left_out = names_with(InBackup.LEFT_OUT)
-    contents = read_directory(directory, lambda path: path.parent != directory or path.name not in left_out)
+    unreadable: dict[str, str] = {}
+    contents = read_directory(directory, lambda path: path.parent != directory or path.name not in left_out, unreadable)
+    if reason := unreadable.get("."):
+        raise ConfigError(f"the state cannot be read: {reason}", origin=str(directory))
+    problems.clear()
+    for name, reason in unreadable.items():
+        problems[name] = f"{directory / name} is unreadable: {reason}; {repair_hint(find_state_file(name))}"
     return {name: _complete_lines(data) if name in APPENDED_FILES else data for name, data in contents.items()}
+
+
+def _find_problems(directory: Path) -> dict[str, str]:
+    kept = (each for each in KEPT_FILES if each.backup is InBackup.RESTORED)
+    return {
+        str(error.path.relative_to(directory)): f"{error}; {repair_hint(state_file)}"
+        for state_file, error in StateCheck(directory).find_unreadable(kept)
+    }
 
 
 def _complete_lines(data: bytes) -> bytes:
@@ -96,12 +104,14 @@ class DirectoryState:
 
     async def read(self) -> StateContent:
         """There are no files if no control plane has got a CA here."""
+        problems: dict[str, str] = {}
 
         async def read_once() -> Files:
-            return _read_state(self.directory)
+            return _read_state(self.directory, problems)
 
         state = await read_stable(read_once, self.place, _is_compared)
-        return StateContent(state if any(map(_is_compared, state)) else {}, problem=_find_problem(self.directory))
+        problems |= _find_problems(self.directory)
+        return StateContent(state if any(map(_is_compared, state)) else {}, problems=problems)
 
     async def check_writable(self) -> None:
         """Raises ConfigError if a control plane uses the directory, or if it cannot be replaced."""
@@ -177,10 +187,11 @@ class RemoteState:
 
     async def read(self) -> StateContent:
         """The files and the ID are empty if there is no state."""
-        mesh = problem = ""
+        mesh = ""
+        problems: dict[str, str] = {}
 
         async def read_once() -> Files:
-            nonlocal mesh, problem
+            nonlocal mesh
             async with self._open() as copy:
                 change_log, _ = await copy.store.read_change_log()
                 if change_log is None:
@@ -188,10 +199,11 @@ class RemoteState:
                 mesh = change_log.mesh
                 await copy.save()
                 await Checkpoint.of(copy.folder.state, copy.store, self.deps.work).restore()
-                problem = _find_problem(copy.folder.state)
-                return _read_state(copy.folder.state)
+                state = _read_state(copy.folder.state, problems)
+                problems.update(_find_problems(copy.folder.state))
+                return state
 
-        return StateContent(await read_stable(read_once, self.place, _is_compared), mesh, problem)
+        return StateContent(await read_stable(read_once, self.place, _is_compared), mesh, problems)
 
     async def check_writable(self) -> None:
         """Raises ConfigError if control planes use the state, because they would write their own one back."""

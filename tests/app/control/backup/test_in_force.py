@@ -1,4 +1,4 @@
-"""A backup has the configuration in force, or there is none."""
+"""A backup has the configuration in force, whatever the files are."""
 
 from __future__ import annotations
 
@@ -6,23 +6,27 @@ import shutil
 from contextlib import closing
 from functools import partial
 from itertools import count
+from pathlib import Path
 
 import attrs
 import pytest
 import trio
 
-from meshd.app.control.backup.create import create_complete_backup
+from meshd.app.control.backup.archive import WHOLE_STORE, pack, unpack
+from meshd.app.control.backup.create import create_complete_backup, find_greater_part
 from meshd.app.control.backup.location import Location, write_location
 from meshd.app.control.preflight import LOCK_FILE
 from meshd.config.documents.directory import DirectoryStore
+from meshd.config.documents.source import read_entries
 from meshd.config.yaml.loader import Loader
 from meshd.control.sources.last_valid import LastValidResourceStore
 from meshd.control.sources.reader import FileReader
+from meshd.disk import bounded
 from meshd.disk.locks import acquire_lock
 from meshd.errors import ConfigError
-from meshd.unknown import UnknownResult
 from tests.support.builders.installations import install
 from tests.support.builders.resources import resource
+from tests.support.fakes.etcd import FakeEtcd
 from tests.support.fakes.process import memory_dependencies
 
 DENY = resource("AuthorizationPolicy", "nobody", "{}")
@@ -40,8 +44,11 @@ class Mesh:
         self.store, self.state = self.installation.location.store, self.installation.state
         self.write(files)
         write_location(self.state, self.installation.location)
+        self.start(self.store)
+
+    def start(self, typed):
         self._memory = LastValidResourceStore(self.state / "last-good")
-        store = DirectoryStore([self.store], Loader(), wall_clock=lambda: 1.0)
+        store = DirectoryStore([typed], Loader(), wall_clock=lambda: 1.0)
         self._reader = FileReader(store, partial(next, count(step=10)), memory=self._memory)
         self.follow()
 
@@ -62,10 +69,21 @@ class Mesh:
         assert acquire_lock(lock.fileno(), self.state)
         return closing(lock)
 
-    async def backup(self, store=None):
+    async def archive(self, store=None):
         installation = attrs.evolve(self.installation, location=Location(store or self.store))
-        backup = await create_complete_backup(installation, memory_dependencies())
-        return {name: text.decode() for name, text in backup.store.items()}
+        return unpack(pack(await create_complete_backup(installation, memory_dependencies())))
+
+    async def backup(self, store=None):
+        return texts_of((await self.archive(store)).store)
+
+
+def texts_of(files):
+    return {name: text.decode() for name, text in files.items()}
+
+
+def resources_of(files):
+    entries = (entry for name, text in files.items() for entry in read_entries(Loader(), text, name))
+    return {(entry.key, entry.file): entry.document and entry.document.resource for entry in entries if entry.key}
 
 
 @pytest.fixture
@@ -110,15 +128,100 @@ FAULTS = {
 
 @pytest.mark.parametrize("is_running", [False, True])
 @pytest.mark.parametrize("fault", FAULTS)
-async def test_a_store_without_a_resource_in_force_gives_no_backup(autojump_clock, mesh, fault, is_running):
+async def test_a_backup_has_what_is_in_force_and_the_files_beside_it(autojump_clock, mesh, fault, is_running):
     damage, problem = FAULTS[fault]
     damage(mesh)
     mesh.follow()
     with mesh.running() as lock:
         if not is_running:
             lock.close()
-        with pytest.raises(ConfigError, match=problem):
-            await mesh.backup()
+        archive = await mesh.archive()
+    assert resources_of(archive.store) == resources_of(FILES)
+    assert problem in str(archive.replaced)
+    assert not archive.missing
+    for file in filter(Path.is_file, mesh.store.rglob("*.yaml")):
+        name = str(file.relative_to(mesh.store))
+        if ".unmounted" not in name:
+            assert {**archive.store, **archive.unapplied}[name] == file.read_bytes()
+
+
+async def test_each_resource_of_a_file_has_its_own_version(autojump_clock, mesh):
+    new, closed = resource("AuthorizationPolicy", "new", "{}"), resource("AuthorizationPolicy", "typo", "{action: NO}")
+    mesh.write({"deny.yaml": "\n---\n".join((ALLOW, ROUTE.replace("200", "x"), new, closed))})
+    mesh.follow()
+    expected = FILES | {"deny.yaml": f"{ALLOW}\n---\n{ROUTE}\n---\n{new}\n---\n{closed}"}
+    assert resources_of(await mesh.backup()) == resources_of(expected)
+
+
+async def test_a_route_that_is_held_back_stays_out_of_force(autojump_clock, mesh):
+    route = ROUTE.replace("web", "admin")
+    mesh.write({"admin.yaml": route, "new.yaml": "kind: AuthorizationPolicy\nspec: ["})
+    mesh.follow()
+    archive = await mesh.archive()
+    assert (resources_of(archive.store), texts_of(archive.unapplied)) == (resources_of(FILES), {"admin.yaml": route})
+
+
+@pytest.mark.parametrize(
+    ("directory", "typed"), [("etc/meshd", "store"), ("etc/meshd/store", "."), ("var", "../etc/meshd/store")]
+)
+async def test_a_file_keeps_its_name_and_its_text(autojump_clock, tmp_path, monkeypatch, directory, typed):
+    files = {"store/a.yaml": f"# why\n{DENY}", "store/b.yaml": STRICT}
+    mesh = Mesh(tmp_path, files)
+    shutil.rmtree(mesh.state / "last-good")
+    monkeypatch.chdir(tmp_path / directory)
+    mesh.start(Path(typed))
+    mesh.write({"store/a.yaml": "kind: ["})
+    assert await mesh.backup() == files
+
+
+def forbid(monkeypatch, name):
+    read = bounded.read_file
+
+    def read_file(path, *limit):
+        if Path(path).name == name:
+            raise PermissionError(13, "Permission denied")
+        return read(path, *limit)
+
+    monkeypatch.setattr(bounded, "read_file", read_file)
+
+
+@pytest.mark.parametrize("name", ["deny.yaml", "private.yaml"])
+async def test_an_unreadable_file_is_named(autojump_clock, mesh, monkeypatch, name):
+    mesh.write({"private.yaml": "# never read"})
+    previous = await mesh.archive()
+    forbid(monkeypatch, name)
+    archive = await mesh.archive()
+    assert (list(archive.unreadable), archive.missing) == ([name], {})
+    assert resources_of(archive.store) == resources_of(FILES)
+    assert bool(find_greater_part(previous, archive)) == (name == "private.yaml")
+    assert not find_greater_part(archive, archive)
+
+
+@pytest.mark.parametrize("lost", ["index.json", "[0-9a-f][0-9a-f]*"])
+async def test_a_resource_without_a_file_and_a_copy_is_missing(autojump_clock, mesh, monkeypatch, lost):
+    previous = await mesh.archive()
+    for file in (mesh.state / "last-good").glob(lost):
+        file.write_text("damaged")
+    forbid(monkeypatch, "deny.yaml")
+    archive = await mesh.archive()
+    assert WHOLE_STORE in archive.missing
+    assert find_greater_part(previous, archive)
+    assert not find_greater_part(archive, archive)
+    assert not find_greater_part(archive, previous)
+
+
+async def test_the_backup_of_another_store_is_replaced_only_by_one_with_its_policies(mesh, tmp_path):
+    previous = await mesh.archive()
+    moved = attrs.evolve(previous, location=Location(tmp_path / "moved"))
+    assert not find_greater_part(previous, moved)
+    assert "default/nobody" in find_greater_part(previous, attrs.evolve(moved, store={}))
+    assert not find_greater_part(previous, attrs.evolve(previous, store={}))
+
+
+async def test_an_etcd_that_waits_for_the_policies_of_a_directory_is_incomplete(autojump_clock, mesh, monkeypatch):
+    etcd = FakeEtcd().install(monkeypatch)
+    write_location(mesh.state, Location(etcd))
+    assert "default/nobody" in (await mesh.archive(etcd)).missing[WHOLE_STORE]
 
 
 @pytest.mark.parametrize(
@@ -152,11 +255,9 @@ async def test_a_removal_counts_when_the_control_plane_has_followed_it(autojump_
         mesh.follow()
 
     mesh.write(dict.fromkeys(FILES))
-    with pytest.raises(ConfigError, match="start the control plane if you have removed them on purpose"):
-        await mesh.backup()
+    assert await mesh.backup() == FILES
     with mesh.running():
-        with pytest.raises(ConfigError, match="nobody is missing"):
-            await mesh.backup()
+        assert await mesh.backup() == FILES
         async with trio.open_nursery() as nursery:
             nursery.start_soon(follow_later)
             assert await mesh.backup() == {}
@@ -178,19 +279,20 @@ async def test_instances_that_keep_moving_do_not_prevent_a_backup(autojump_clock
             nursery.cancel_scope.cancel()
 
 
-async def test_an_edit_that_a_running_control_plane_does_not_confirm_is_unknown(autojump_clock, mesh):
+async def test_an_edit_that_a_running_control_plane_does_not_confirm_is_beside_the_store(autojump_clock, mesh):
     edit = {"deny.yaml": f"{ALLOW}\n---\n{ROUTE}"}
     mesh.write(edit)
-    with mesh.running(), pytest.raises(UnknownResult, match="nobody is different"):
-        await mesh.backup()
+    with mesh.running():
+        archive = await mesh.archive()
+    assert (texts_of(archive.store), texts_of(archive.unapplied)) == (FILES, edit)
     assert await mesh.backup() == FILES | edit
 
 
-async def test_another_store_must_have_the_same_resources(autojump_clock, mesh, tmp_path):
+async def test_another_directory_does_not_replace_what_is_in_force(autojump_clock, mesh, tmp_path):
     other = shutil.copytree(mesh.store, tmp_path / "other")
     assert await mesh.backup(other) == FILES
     (other / "deny.yaml").write_text(f"{ALLOW}\n---\n{ROUTE}")
-    with pytest.raises(ConfigError, match="nobody is different"):
-        await mesh.backup(other)
+    (other / "new.yaml").write_text(resource("AuthorizationPolicy", "all", "{rules: [{}]}"))
+    assert await mesh.backup(other) == FILES
     with pytest.raises(ConfigError, match=r"uses the store \S+store, not etcd://127.0.0.1:1"):
         await mesh.backup(type(other)("etcd://127.0.0.1:1"))

@@ -177,7 +177,7 @@ def test_each_damage_is_found():
     with pytest.raises(ConfigError, match="was changed"):
         unpack(gzip.compress(gzip.decompress(data).replace(b"closed", b"opened")))
     with pytest.raises(ConfigError, match="newer format"):
-        unpack(gzip.compress(gzip.decompress(data).replace(b'"format": 1', b'"format": 2')))
+        unpack(gzip.compress(gzip.decompress(data).replace(b'"format": 1', b'"format": 3')))
     with pytest.raises(ConfigError, match="not the key"):
         check_ca(Backup(0, "1", state=ca_files("own") | {"ca/key.pem": ca_files("other")["ca/key.pem"]}))
     for name in ("ca/key.pem", "ca/root.pem"):
@@ -258,17 +258,49 @@ def test_each_kind_of_file_is_restored(tmp_path, part, place, below):
 
 
 @pytest.mark.parametrize(
-    ("files", "store", "error"),
+    ("files", "name", "problem"),
     [
-        ({"var/control/change.json": b"[]"}, "store", "unfinished change"),
-        ({"var/control/ca/key.pem": b""}, "store", "the CA is damaged"),
-        ({}, "missing", "no such directory"),
+        ({"var/control/change.json": b"[]"}, "store", "no saved copy"),
+        ({"var/control/ca/key.pem": b""}, "state/ca", "the CA is damaged"),
     ],
 )
-async def test_there_is_no_backup_of_incomplete_data(autojump_clock, tmp_path, files, store, error):
-    installation = attrs.evolve(install(tmp_path, "own", files), location=Location(tmp_path / "etc/meshd" / store))
-    with pytest.raises((ConfigError, StartError), match=error):
-        await create_backup(installation, memory_dependencies())
+async def test_a_backup_of_incomplete_data_says_so(autojump_clock, tmp_path, files, name, problem):
+    data = pack(await create_backup(install(tmp_path, "own", files), memory_dependencies()))
+    assert problem in unpack(data).missing[name]
+    assert b'"format": 2' in gzip.decompress(data), "an earlier release must not restore it"
+
+
+def test_a_directory_that_has_never_existed_is_a_wrong_flag(tmp_path):
+    with pytest.raises(StartError, match="no such directory"):
+        backup_of(attrs.evolve(install(tmp_path, "own"), location=Location(tmp_path / "missing")))
+
+
+def test_no_ca_is_restored_without_its_policies_by_accident(tmp_path):
+    backup = attrs.evolve(backup_of(install(tmp_path / "old", "own")), missing={"store": "etcd is down"})
+    new = install(tmp_path / "new")
+    with pytest.raises(StartError, match=r"etcd is down.*--keep-configuration"):
+        restore(backup, new)
+    assert not new.state.exists()
+    restore(backup, new, keep_configuration=True)
+    assert (new.state / "ca/key.pem").exists()
+
+
+@pytest.mark.parametrize(("name", "placeholder"), [(f"bans/{'a' * 32}.json", True), ("bans", True), ("notes", False)])
+def test_a_ban_that_could_not_be_read_does_not_end_with_a_restore(tmp_path, name, placeholder):
+    old, new = install(tmp_path / "old", "own"), install(tmp_path / "new")
+    (old.state / name).parent.mkdir(exist_ok=True)
+    (old.state / name).symlink_to(Path(name).name)
+    backup = backup_of(old)
+    assert list(backup.missing) == [f"state/{name}"]
+    restore(backup, new)
+    assert (f"state/{name}" in backup_of(new).missing) == placeholder
+
+
+def test_a_restore_removes_no_file_that_the_backup_could_not_read(tmp_path):
+    installation = install(tmp_path, "own", {"etc/meshd/store/private/a.yaml": b"#", "etc/meshd/store/b.yaml": b"#"})
+    backup = attrs.evolve(backup_of(installation), store={}, unapplied={"c.yaml": b"["}, unreadable={"private": "no"})
+    restore(backup, installation, replace=["configuration"])
+    assert backup_of(installation).store == {"private/a.yaml": b"#"}
 
 
 @pytest.mark.parametrize("module", ["archive", "create", "directory"])
@@ -477,9 +509,10 @@ def test_only_the_top_level_of_the_state_has_files_that_are_left_out(tmp_path):
     assert "history/replica.json" in backup_of(installation).state
 
 
-def test_an_unreadable_file_of_the_state_prevents_a_backup(tmp_path):
-    with pytest.raises(MeshdError, match="would be incomplete"):
-        backup_of(install(tmp_path, "own", {f"var/control/bans/{'a' * 32}.json": b"{"}))
+def test_a_corrupt_file_of_the_state_is_saved_and_named(tmp_path):
+    name = f"bans/{'a' * 32}.json"
+    backup = backup_of(install(tmp_path, "own", {f"var/control/{name}": b"{"}))
+    assert (backup.state[name], list(backup.missing)) == (b"{", [f"state/{name}"])
 
 
 def test_the_last_recorded_call_needs_no_line_break(tmp_path):

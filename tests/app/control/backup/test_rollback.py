@@ -79,6 +79,23 @@ def test_the_backup_of_a_lost_ca_stays_until_its_root_is_named(machine, lost):
     machine.backup(abandon_root=machine.root)
 
 
+@pytest.mark.parametrize("damaged", ["ca/key.pem", "ca/root.pem", "services.json"])
+def test_an_incomplete_backup_is_written_but_replaces_no_complete_one(machine, damaged):
+    (machine.state / "services.json").write_text("[]")
+    machine.backup()
+    saved = machine.file.read_bytes()
+    (machine.state / damaged).write_text("damaged")
+    with pytest.raises(StartError, match="was not overwritten, because it has what the new one lacks"):
+        machine.backup(abandon_root=machine.root)
+    assert machine.file.read_bytes() == saved
+    machine.file.unlink()
+    for _ in range(2):
+        with pytest.raises(StartError, match="the backup is incomplete"):
+            machine.backup()
+    with pytest.raises(StartError, match=r"is incomplete|the CA is damaged"):
+        commands.backup(file=str(machine.file), **machine.place, verify=True, abandon_root="")
+
+
 def test_a_backup_replaces_that_of_the_same_ca_and_of_its_predecessor(machine):
     machine.backup()
     machine.backup()

@@ -21,8 +21,10 @@ from meshd.control.replicas.state import StateStore
 from meshd.control.state.files import source_file
 from meshd.control.store.changes import ConfigurationHistory
 from meshd.control.store.etcd import MAX_VALUE_SIZE, pack_head
+from meshd.control.store.plan import digest_of
 from meshd.errors import ConfigError, MeshdError
 from meshd.net.clients.service import ServiceError
+from tests.support.builders.resources import resource
 from tests.support.fakes.etcd import FakeClient, FakeEtcd
 from tests.support.fakes.objects import FakeCluster
 from tests.support.fakes.process import memory_dependencies
@@ -114,8 +116,9 @@ async def test_the_configuration_in_etcd(autojump_clock, etcd, in_etcd):
     assert (await create_backup(in_etcd, DEPS)).store == {"a.yaml": b"# new"}
     for lost, error in (("texts/", "unfinished change"), ("head", "has lost the configuration")):
         etcd.items = {key: item for key, item in etcd.items.items() if not key.startswith(prefix + lost)}
-        with refused(error):
-            await create_backup(in_etcd, DEPS)
+        backup = await create_backup(in_etcd, DEPS)
+        assert error in backup.missing["store"]
+        assert STATE.items() <= backup.state.items()
 
 
 @pytest.fixture
@@ -328,26 +331,26 @@ async def test_a_restored_directory_gets_an_id_and_keeps_its_certificates(autoju
 async def test_the_shared_state_tells_that_etcd_has_lost_the_configuration(autojump_clock, in_etcd):
     prefix = etcd_of(in_etcd.location.store).prefix
     await restore(in_etcd, state=STATE | {SHARED_ETCD_MARK: prefix.encode()})
-    with refused("has lost the configuration"):
-        await create_complete_backup(in_etcd, DEPS)
+    assert "has lost the configuration" in (await create_complete_backup(in_etcd, DEPS)).missing["store"]
     client = etcd_client(etcd_of(in_etcd.location.store), DEPS)
     await client.change([], {f"{prefix}head": pack_head(ConfigurationHistory())})
     assert (await create_complete_backup(in_etcd, DEPS)).store == {}
 
 
 async def test_a_cluster_needs_the_kinds_and_valid_forms_of_the_resources_in_force(autojump_clock, cluster, in_cluster):
-    row = [["security.istio.io", "PeerAuthentication", "shop", "strict"], "kubernetes://strict", "0" * 64, 0]
-    await restore(in_cluster, state=STATE | {"last-good/index.json": json.dumps([row]).encode()})
+    copy = resource("PeerAuthentication", "strict", "{mtls: {mode: STRICT}}", namespace="shop").encode()
+    row = [["security.istio.io", "PeerAuthentication", "shop", "strict"], "kubernetes://strict", digest_of(copy), 0]
+    record = {"last-good/index.json": json.dumps([row]).encode(), f"last-good/{digest_of(copy)}": copy}
+    await restore(in_cluster, state=STATE | record)
     # The record may be older than a deletion or an edit.
     assert (await create_complete_backup(in_cluster, DEPS)).store == {}
     cluster.put(POLICY, {"spec": {"mtls": {"mode": "STRICT"}}})
     assert (await create_complete_backup(in_cluster, DEPS)).store
     cluster.put(POLICY, {"spec": {"mtls": {"mode": "NO"}}})
-    with refused("strict has an error"):
-        await create_complete_backup(in_cluster, DEPS)
+    backup, name = await create_complete_backup(in_cluster, DEPS), "applied/shop/PeerAuthentication-strict.yaml"
+    assert (b"STRICT" in backup.store[name], b"NO" in backup.unapplied[name], backup.missing) == (True, True, {})
     del cluster.types["security.istio.io"]
-    with refused("has lost the CRDs of PeerAuthentication"):
-        await create_complete_backup(in_cluster, DEPS)
+    assert "lost the CRDs of PeerAuthentication" in (await create_complete_backup(in_cluster, DEPS)).missing["store"]
 
 
 async def test_a_new_cluster_needs_the_objects_of_the_known_one(autojump_clock, cluster, in_cluster, tmp_path):
@@ -356,5 +359,4 @@ async def test_a_new_cluster_needs_the_objects_of_the_known_one(autojump_clock, 
     known = source_file(installation.state / "cluster-ids", "store")
     known.parent.mkdir()
     known.write_text(json.dumps({"uid": "old", "addresses": ["kubernetes://shop/PeerAuthentication/strict"]}))
-    with pytest.raises(MeshdError, match="the cluster was created again"):
-        await create_complete_backup(installation, DEPS)
+    assert "the cluster was created again" in (await create_complete_backup(installation, DEPS)).missing["store"]
