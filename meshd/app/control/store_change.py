@@ -18,6 +18,7 @@ import trio
 from meshd.config.documents.source import Entry, LosableSource, Source, SourceLost, SourceSet
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.control.registry.proxies import RETURN_PERIOD, Nodes
+from meshd.control.registry.status import NodeKey
 from meshd.control.sources.last_valid import LastValidResourceStore
 from meshd.control.sources.previous_store import DroppedPolicy, PreviousStore
 from meshd.disk import files
@@ -64,6 +65,7 @@ class ChangedStore:
     _remembered: tuple[Entry, ...] = attrs.field(default=(), init=False)
     """A store sends them only with its first set."""
     _dropped: list[DroppedPolicy] = attrs.field(factory=list, init=False)
+    _started_later: set[NodeKey] = attrs.field(factory=set, init=False)
     _is_accepted: bool = attrs.field(default=False, init=False)
     _is_in_force: bool = attrs.field(default=False, init=False)
 
@@ -125,11 +127,16 @@ class ChangedStore:
         """This process has published nothing, so each proxy with a configuration has it from an earlier store.
 
         A proxy of this machine that does not return has stopped. One of another machine may only be cut off.
+        One that has begun without a configuration belongs to the new store, and uses its saved one only for this wait.
         """
         for node in self._nodes.members():
+            if node.status is not None and not node.status.applied:
+                self._started_later.add(node.key)
+            if node.key in self._started_later:
+                continue
             if node.status is None:
                 yield _Proxy(node.full_name, node.scope, is_certain=not (node.is_local or node.last_seen))
-            elif node.status.applied:
+            else:
                 yield _Proxy(node.full_name, node.scope)
         for silent in self._nodes.silent:
             if silent.is_remote:

@@ -157,6 +157,25 @@ async def test_a_proxy_that_does_not_return_counts_only_on_another_machine(autoj
 
 
 @pytest.mark.slow
+async def test_a_proxy_that_starts_later_does_not_count_with_its_saved_configuration(
+    autojump_clock, stores, monkeypatch
+):
+    monkeypatch.chdir(stores.fill("directory", "first", DENY))
+    stores.control = await stores.mesh.control("a", store=Path())
+    web, other = [await stores.mesh.sidecar(name) for name in ("web", "other")]
+    await trio.sleep(6)
+    for process in (stores.control, web.sidecar, other.sidecar):
+        await process.stop()
+    monkeypatch.chdir(stores.fill("directory", "second", {}))
+    file = stores.control.state / "nodes.json"
+    file.write_text(json.dumps([node | {"is_remote?": False} for node in json.loads(file.read_text())]))
+    stores.control.start()
+    await trio.sleep(0.1)
+    web.sidecar.start()
+    assert await stores.problems() == ""
+
+
+@pytest.mark.slow
 async def test_an_empty_etcd_does_not_remove_the_routes_of_a_directory(autojump_clock, stores):
     first = await stores.begin("directory", {})
     (first / "web.yaml").write_text(resource("Service", "db", {"ports": [{"port": 80}]}))

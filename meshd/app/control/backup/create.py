@@ -161,13 +161,13 @@ async def create_complete_backup(installation: Installation, deps: ProcessDepend
         ConfigError, ServiceError: as ``create_backup``.
     """
     first = backup = await create_backup(installation, deps)
-    if backup.location is None:
+    if (location := backup.location) is None:
         return backup
     first_gaps = gaps = _gaps_of(backup)
     with installation.as_service():
         lock = installation.state / LOCK_FILE
         is_running = bool(gaps) and lock.exists() and is_locked(lock)
-        is_own_store = _is_recorded_directory(backup.location, backup.state)
+        is_own_store = _is_recorded_directory(location, backup.state)
     deadline = trio.current_time() + EDIT_TIMEOUT + pause_after_move(len(_versions_of(backup)))
     while is_running and _may_close(gaps) and trio.current_time() < deadline:
         await trio.sleep(RETRY_INTERVAL)
@@ -179,14 +179,16 @@ async def create_complete_backup(installation: Installation, deps: ProcessDepend
                 backup, gaps = attrs.evolve(backup, store=first.store), []
 
     is_holding = bool(_versions_of(backup) and reader_record(backup.state).held_since)
-    is_foreign = (
-        bool(gaps) and installation.location is not None and installation.location.is_directory and not is_own_store
-    )
+    is_foreign = bool(gaps) and location.is_directory and not is_own_store
     if not (is_running or is_holding or is_foreign):
         # The next start puts the valid edits in force.
         gaps = [gap for gap in gaps if gap.cause is not Cause.EDITED]
     if gaps or is_holding:
         backup = fill_gaps(backup, _versions_of(backup), gaps, only_recorded=is_holding or is_foreign)
+    roots = reader_record(backup.state).roots
+    if is_foreign and roots:
+        # A later backup of the new directory must see that this one is of another store.
+        backup = attrs.evolve(backup, location=attrs.evolve(location, store=Path(roots[0])))
     return _check_previous_store(backup)
 
 

@@ -189,9 +189,9 @@ class Restore:
             self._report_differences(store.place, readable, present)
             return {}, []
         if unreadable:
-            names = first_names((f"{name} ({reason})" for name, reason in unreadable.items()), MAX_LISTED_NAMES)
+            reasons = first_names((f"{name} ({reason})" for name, reason in unreadable.items()), MAX_LISTED_NAMES)
             raise ConfigError(
-                f"nothing was restored: {store.place} cannot be compared with the backup, because of {names}. "
+                f"nothing was restored: {store.place} cannot be compared with the backup, because of {reasons}. "
                 "Repair this, or use --keep-configuration"
             )
         for name, target in store.link_targets(changes).items() if isinstance(store, DirectoryConfiguration) else ():

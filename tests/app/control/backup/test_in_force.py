@@ -293,6 +293,7 @@ async def test_another_directory_does_not_replace_what_is_in_force(autojump_cloc
     assert await mesh.backup(other) == FILES
     (other / "deny.yaml").write_text(f"{ALLOW}\n---\n{ROUTE}")
     (other / "new.yaml").write_text(resource("AuthorizationPolicy", "all", "{rules: [{}]}"))
-    assert await mesh.backup(other) == FILES
+    archive = await mesh.archive(other)
+    assert (texts_of(archive.store), archive.location.store) == (FILES, mesh.store)
     with pytest.raises(ConfigError, match=r"uses the store \S+store, not etcd://127.0.0.1:1"):
         await mesh.backup(type(other)("etcd://127.0.0.1:1"))
