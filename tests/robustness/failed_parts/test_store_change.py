@@ -160,6 +160,7 @@ async def test_a_proxy_that_does_not_return_counts_only_on_another_machine(autoj
 async def test_a_proxy_that_starts_later_does_not_count_with_its_saved_configuration(
     autojump_clock, stores, monkeypatch
 ):
+    monkeypatch.setattr("meshd.app.control.store_change.RETURN_PERIOD", 25)
     monkeypatch.chdir(stores.fill("directory", "first", DENY))
     stores.control = await stores.mesh.control("a", store=Path())
     web, other = [await stores.mesh.sidecar(name) for name in ("web", "other")]
@@ -172,6 +173,7 @@ async def test_a_proxy_that_starts_later_does_not_count_with_its_saved_configura
     stores.control.start()
     await trio.sleep(0.1)
     web.sidecar.start()
+    await trio.sleep(20)
     assert await stores.problems() == ""
 
 

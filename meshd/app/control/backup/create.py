@@ -160,36 +160,46 @@ async def create_complete_backup(installation: Installation, deps: ProcessDepend
     Raises:
         ConfigError, ServiceError: as ``create_backup``.
     """
-    first = backup = await create_backup(installation, deps)
+    backup = await create_backup(installation, deps)
     if (location := backup.location) is None:
         return backup
-    first_gaps = gaps = _gaps_of(backup)
+    gaps = _gaps_of(backup)
     with installation.as_service():
         lock = installation.state / LOCK_FILE
         is_running = bool(gaps) and lock.exists() and is_locked(lock)
         is_own_store = _is_recorded_directory(location, backup.state)
+    if is_running:
+        backup, gaps = await _wait_followed(installation, deps, backup, gaps)
+
+    record, versions = reader_record(backup.state), _versions_of(backup)
+    is_holding = bool(versions and record.held_since)
+    is_foreign = bool(gaps) and location.is_directory and not is_own_store
+    if not (is_running or is_holding or is_foreign):
+        # The next start puts the valid edits in force.
+        gaps = [gap for gap in gaps if gap.cause is not Cause.EDITED]
+    if gaps or is_holding:
+        backup = fill_gaps(backup, versions, gaps, only_recorded=is_holding or is_foreign)
+    if is_foreign and record.roots:
+        # A later backup of the new directory must see that this one is of another store.
+        backup = attrs.evolve(backup, location=attrs.evolve(location, store=Path(record.roots[0])))
+    return _check_previous_store(backup)
+
+
+async def _wait_followed(
+    installation: Installation, deps: ProcessDependencies, first: Backup, first_gaps: list[Gap]
+) -> tuple[Backup, list[Gap]]:
+    """Read again until the control plane has followed the edits, or should have. Return the last result."""
+    backup, gaps = first, first_gaps
     deadline = trio.current_time() + EDIT_TIMEOUT + pause_after_move(len(_versions_of(backup)))
-    while is_running and _may_close(gaps) and trio.current_time() < deadline:
+    while _may_close(gaps) and trio.current_time() < deadline:
         await trio.sleep(RETRY_INTERVAL)
         backup = await create_backup(installation, deps)
         gaps = _gaps_of(backup)
         # Instances may move all the time. The first reading counts once the control plane has followed it.
         if gaps and all(gap.key.kind in ENDPOINT_KINDS for gap in first_gaps):
             if not _gaps_of(attrs.evolve(first, state=backup.state), among=first_gaps):
-                backup, gaps = attrs.evolve(backup, store=first.store), []
-
-    is_holding = bool(_versions_of(backup) and reader_record(backup.state).held_since)
-    is_foreign = bool(gaps) and location.is_directory and not is_own_store
-    if not (is_running or is_holding or is_foreign):
-        # The next start puts the valid edits in force.
-        gaps = [gap for gap in gaps if gap.cause is not Cause.EDITED]
-    if gaps or is_holding:
-        backup = fill_gaps(backup, _versions_of(backup), gaps, only_recorded=is_holding or is_foreign)
-    roots = reader_record(backup.state).roots
-    if is_foreign and roots:
-        # A later backup of the new directory must see that this one is of another store.
-        backup = attrs.evolve(backup, location=attrs.evolve(location, store=Path(roots[0])))
-    return _check_previous_store(backup)
+                return attrs.evolve(backup, store=first.store), []
+    return backup, gaps
 
 
 def _recorded_store(backup: Backup) -> str:
