@@ -48,9 +48,6 @@ class FlagSettings:
         if not (self.ambient_on_sidecars or self.ingress_nginx_class or self.ingress_nginx_internal_class):
             return documents
         old = next(iter(self._maps(documents)), _EMPTY)
-        if old.stands_in:
-            # The ConfigMap is invalid. Without the settings, proxies refuse the traffic that needs them.
-            return documents
         if self._last is None or self._last[0] is not old:
             self._last = (old, self._with_settings(old))
         return concatenate((self._last[1],), self._others(documents))

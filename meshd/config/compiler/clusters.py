@@ -35,6 +35,7 @@ from meshd.config.kinds.networking.destination_rule import (
 from meshd.config.model.discovery.services import Port, Protocol, Service, Source
 from meshd.config.model.hosts import is_ip
 from meshd.config.model.resource import NamedResource
+from meshd.config.model.unsupported.invalid import is_closed
 from meshd.config.validation.destination_rule import MIN_WEIGHT_UPDATE_PERIOD
 from meshd.protocol.snapshot import names
 from meshd.protocol.snapshot.cluster import (
@@ -249,7 +250,31 @@ def compile_clusters(
     if service.split is not None:
         problems = {subset.name: service.split.subset_problem(subset.labels) for subset in merged.subsets}
     builder = _ClusterBuilder(service, client, tls_client, rules, versions, problems)
-    return tuple(builder.cluster(*each) for each in _cluster_policies(service, merged))
+    clusters = tuple(builder.cluster(*each) for each in _cluster_policies(service, merged))
+    closed = closed_clusters(service, rules)
+    return tuple(_closed(each, closed[each.name]) if each.name in closed else each for each in clusters)
+
+
+def closed_clusters(service: Service, rules: tuple[NamedResource[DestinationRule], ...]) -> dict[str, str]:
+    """The clusters that get no endpoints because the resource with their TLS settings is invalid, with the reason."""
+    substitutes = [rule for rule in rules if rule.stands_in or rule.gateway_api]
+    invalid = [rule for rule in substitutes if any(is_closed(policy.tls) for policy in policies_of((rule,)))]
+    if not invalid:
+        return {}
+    reasons = {}
+    for port, subset, policy, part in _cluster_policies(service, rules_of(rules)):
+        tls, source = policy.tls, str(invalid[0])
+        if tls is None:
+            tls, source = backend_tls(rules, port.number) or (None, "")
+        if is_closed(tls):
+            name = names.with_rollout(names.outbound_cluster(port.number, subset, service.host), part)
+            reasons[name] = f"{source} asks for TLS and is invalid, so meshd refuses these calls: correct it"
+    return reasons
+
+
+def _closed(cluster: Cluster, reason: str) -> Cluster:
+    plain = attrs.evolve(cluster, headless=False, logical_dns=False, dynamic_dns=False)
+    return attrs.evolve(plain, discovery=Discovery.ENDPOINTS, health_problem=reason)
 
 
 def mentions_hash(rules: tuple[NamedResource[DestinationRule], ...]) -> bool:

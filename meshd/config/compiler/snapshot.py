@@ -222,6 +222,9 @@ def _with_pods(mesh: Mesh, scope: ProxyAttributes, flow: MeshDataflow) -> Snapsh
     """This is separate from ``_compile_own_part``, so that a new pod does not compile the other parts again."""
     proxy_part = flow.call(_compile_own_part, flow.mesh, scope, flow)
     assert proxy_part.pod_cluster is not None
+    if any(refusal.selection.traffic in UNKNOWN_HOSTS for refusal in proxy_part.changes.refusals):
+        # The refused cluster would send the calls of unknown hosts to these pods.
+        return proxy_part.half
     group = flow.call(pod_addresses, mesh, proxy_part.pod_cluster, scope.trust_domain)
     return with_pod_addresses(proxy_part.half, group, (scope.trust_domain, *mesh.config.trustDomainAliases))
 
@@ -345,8 +348,8 @@ def _compile_own_part(mesh: Mesh, scope: ProxyAttributes, flow: MeshDataflow) ->
     if view.mesh.refusals:
         received = refusals_for(view, Direction.GATEWAY if view.is_gateway else Direction.INBOUND)
         outbound = () if view.is_gateway else refusals_for(view, Direction.OUTBOUND)
-        # The cluster for unknown hosts is in the proxy's own half.
-        unknown = (each for each in outbound if each.selection.traffic == UNKNOWN_HOSTS)
+        # The clusters for unknown hosts are in the proxy's own half.
+        unknown = (each for each in outbound if each.selection.traffic in UNKNOWN_HOSTS)
         refused = refused_clusters(snapshot, received)
         snapshot = refuse_traffic(snapshot, (*received, *unknown), view.targets)
     snapshot, static_outbound = add_tracing_to_snapshot(view, snapshot, sending, receiving), None

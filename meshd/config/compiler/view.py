@@ -18,6 +18,7 @@ from meshd.caches import put_or_reset
 from meshd.config.compiler.clusters import (
     Client,
     balancers,
+    closed_clusters,
     compile_clusters,
     hashed_clusters,
     mentions_hash,
@@ -655,6 +656,9 @@ class ProxyView:
         labels = (pair for _, group in backends for backend in group for pair in backend.labels.items())
         policies = self._policies_of_others(service.namespace, labels)
         groups = self.flow.call(compile_endpoints, service, backends, subsets, policies, caller)
+        # A gateway between networks forwards the TLS of its clients, so it uses no TLS settings.
+        if not is_entry and (closed := closed_clusters(service, self.destination_rules(service))):
+            groups = tuple(EndpointGroup(each.cluster, ()) if each.cluster in closed else each for each in groups)
         for group in groups:
             self.flow.usage.add((EndpointGroup, group.cluster), group, len(group.endpoints))
         return groups

@@ -35,6 +35,7 @@ from meshd.config.model.findings import (
     SUBSTITUTE_IN_FORCE,
     Finding,
 )
+from meshd.config.model.unsupported.invalid import describe_substitute
 from meshd.config.yaml.document import Document, Key
 from meshd.grouping import grouped
 from meshd.incremental.lists import ListMapper
@@ -241,7 +242,7 @@ def _substitute_finding(invalid: Entry, substitute: Document) -> Finding:
     return Finding(
         SUBSTITUTE_IN_FORCE,
         Level.WARNING,
-        "this invalid resource fails closed: until you correct it, proxies deny every request that it might cover",
+        f"this invalid resource fails closed: until you correct it, {describe_substitute(substitute)}",
         str(substitute.key),
         invalid.findings[0].origin if invalid.findings else substitute.origin,
     )

@@ -2,7 +2,8 @@
 
 The parts with errors must restrict access too: an ALLOW rule with an error matches nothing, a DENY or CUSTOM rule
 matches as if the wrong part were missing, an unreadable mode of mutual TLS is STRICT, and a route with an error
-refuses its requests. Other kinds stay plain data, and ``config/model/unsupported`` refuses all traffic that they select.
+refuses its requests. ``encryption.py`` and ``egress.py`` close what asks for TLS or limits outbound calls. Other kinds
+stay plain data, and ``config/model/unsupported`` refuses all traffic that they select.
 
 A selector with an error counts with the labels that it has. If it has no readable label, there is no substitute:
 a typing error must not block a whole namespace. A target that meshd does not support remains in the substitute.
@@ -13,23 +14,24 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable, Iterator, Mapping
-from functools import partial
 from typing import Any, Final
 
 import attrs
 
+from meshd.config.documents import egress, encryption
+from meshd.config.documents.repair import as_meant, texts_in, with_field_names
 from meshd.config.extensions.registry import ACCESS_KINDS
 from meshd.config.kinds.fields import FALSE, TRUE, Map, UntypedResource, freeze
+from meshd.config.kinds.gateway_api.routes import GRPCRoute, HTTPRoute
 from meshd.config.kinds.kubernetes import ConfigMap
 from meshd.config.kinds.mesh.reader import NAME, NAMESPACE
 from meshd.config.kinds.networking.destination_rule import (
-    ClientTLSmode,
-    ClientTLSSettings,
     DestinationRule,
     TrafficPolicy,
 )
 from meshd.config.kinds.networking.entries import Resolution, ServiceEntry
-from meshd.config.kinds.networking.proxies import Sidecar
+from meshd.config.kinds.networking.proxies import Gateway, Sidecar
+from meshd.config.kinds.networking.virtual_service import VirtualService
 from meshd.config.kinds.problems import Level
 from meshd.config.kinds.registry import (
     CORE,
@@ -42,8 +44,9 @@ from meshd.config.kinds.registry import (
     UNSUPPORTED_PROTECTIONS,
     is_attached_kind,
 )
-from meshd.config.kinds.security import ALL_SPELLINGS, DRY_RUN
+from meshd.config.kinds.security import ALL_SPELLINGS, DRY_RUN, Action, AuthorizationPolicy
 from meshd.config.model.unsupported.ingress import RefusalScope, annotation_scopes
+from meshd.config.model.unsupported.invalid import CLOSED_TLS, SidecarRefusal
 from meshd.config.model.unsupported.parts import ACCEPT_UNENFORCED, REFUSAL_BODY, REFUSAL_STATUS
 from meshd.config.model.unsupported.targets import name_with_section
 from meshd.config.validation.cost import LIMITS, check_cost
@@ -63,9 +66,10 @@ MATCHES_NOTHING: Final = {"to": [{"operation": {"ports": ["0"]}}]}
 
 _SELECTOR_NAMES: Final = (*SELECTION_FIELDS, "matchLabels", "workloadLabels", "labels")
 _LENIENT_MODES: Final = ("UNSET", "PERMISSIVE", "DISABLE")
-_REGISTRY_ONLY: Final = re.compile(r"^[^#\n]*REGISTRY_ONLY", re.MULTILINE)
-_REFUSING_RULE: Final = re.compile(r"'status': '?[45][0-9][0-9]|'abort'|'[eE]xternalAuth'|'[eE]xtensionRef'")
-"""Finds a route that refuses requests in the ``repr`` of plain data, whose structure may be wrong."""
+_REFUSING_RULE: Final = re.compile(
+    r"'status': \[?'?[45][0-9][0-9]|'abort'|'[eE]xternalAuth'|'[eE]xtensionRef'|: \[?'(?:https|HTTPS)'|: \[?'?443\b"
+)
+"""Finds a route that refuses requests or leads to TLS in the ``repr`` of plain data, whose structure may be wrong."""
 
 Spec = Mapping[str, Any]
 
@@ -80,28 +84,41 @@ def restrictive_policy(loader: Loader, loaded: LoadResult, *, strictest: bool = 
     if dry_run or annotations.get(ACCEPT_UNENFORCED) in TRUE:
         return None
     kind = (key.group, key.kind)
+    if kind == (CORE, "ConfigMap") and (key.namespace, key.name) == (NAMESPACE, NAME):
+        return egress.settings_substitute(loader, loaded, strictest=strictest)
     if kind == (CORE, "ConfigMap"):
-        settings = (
-            _text(_fields(value.get("data")).get("mesh")) if (key.namespace, key.name) == (NAMESPACE, NAME) else ""
-        )
-        return (
-            _untyped_substitute(loaded, {}) if _REGISTRY_ONLY.search(settings) else _nginx_settings(loaded, key, value)
-        )
+        return _nginx_settings(loaded, key, value)
     if kind not in _SUBSTITUTES and kind not in _UNTYPED_KINDS and not is_attached_kind(*kind):
         return None
     # Fields beside ``spec`` have the wrong indentation. ``labels`` belongs to the metadata.
     outside = {name: each for name, each in value.items() if name not in (*ENVELOPE, "spec", "labels")}
-    written = {**outside, **_fields(value.get("spec"))}
-    has_selector = key.group not in (GATEWAY_API, INGRESS, MIXER) and kind not in UNSUPPORTED_PROTECTIONS
-    spec = _with_selector(written, key.kind) if has_selector else written
+    misspelt = next(iter(similar_names("spec", map(str, outside), cutoff=0.7)), "")
+    content = value["spec"] if "spec" in value else outside.pop(misspelt, None)
+    written = {**outside, **_fields(content)}
+    spec = _with_selection(written, key)
     if not spec and (spec is None or "spec" not in value):
         return None
+    if kind in _ENCRYPTION_SUBSTITUTES and not strictest and (reduced := reduced_resource(loader, loaded)):
+        return reduced
     if kind not in _SUBSTITUTES:
         return _untyped_substitute(loaded, spec) if _protects(key, spec, annotations) else None
     if strictest:
         last = [*_SUBSTITUTES[kind](spec, set())][-1:]
         return (_load_substitute(loader, loaded, last[0])[0] or loaded.document) if last else None
     return _typed_substitute(loader, loaded, key, spec)
+
+
+def _with_selection(written: Spec, key: Key) -> Spec | None:
+    """The content with its selector or targets in a valid form; None if it is unknown what it selects."""
+    kind = (key.group, key.kind)
+    if key.kind == "DestinationRule":
+        # Its host limits the effect, so without a readable selector it counts for its own namespace.
+        spec = _with_selector(written, key.kind)
+        return {**written, "exportTo": ["."]} if spec is None or "targetRefs" in spec else spec
+    if key.group in (GATEWAY_API, INGRESS, MIXER) or kind in UNSUPPORTED_PROTECTIONS or kind in _ENCRYPTION_SUBSTITUTES:
+        return written
+    spec = _with_selector(written, key.kind)
+    return egress.sidecar_content(spec) if spec and kind == (NETWORKING, "Sidecar") else spec
 
 
 def strictest_substitute(document: Document, plain: Mapping[str, Any]) -> Document | None:
@@ -116,12 +133,15 @@ def strictest_substitute(document: Document, plain: Mapping[str, Any]) -> Docume
         policy = rule.trafficPolicy
         has_tls = policy is not None and (policy.tls or any(each.tls for each in policy.portLevelSettings))
         # Without the rule, requests could be sent as plaintext.
-        closed = attrs.evolve(rule, trafficPolicy=TrafficPolicy(tls=ClientTLSSettings(mode=ClientTLSmode.ISTIO_MUTUAL)))
+        closed = attrs.evolve(rule, trafficPolicy=TrafficPolicy(tls=CLOSED_TLS))
         return attrs.evolve(document, resource=closed, stands_in=True) if has_tls else None
     if isinstance(rule, ServiceEntry):
         # Calls of an unknown host would pass through, without the TLS of its DestinationRule.
         empty = attrs.evolve(rule, resolution=Resolution.STATIC, endpoints=(), workloadSelector=None)
         return None if empty == rule else attrs.evolve(document, resource=empty, stands_in=True)
+    if isinstance(rule, Gateway):
+        # Its substitute would have the same ports and hosts, and so the same problem.
+        return None
     if isinstance(rule, Sidecar) and (rule.egress or any(each.tls for each in rule.ingress)):
         # Under REGISTRY_ONLY, ``egress`` lists the only reachable hosts.
         return document
@@ -129,6 +149,8 @@ def strictest_substitute(document: Document, plain: Mapping[str, Any]) -> Docume
         return document
     # JSON turns enums into plain text.
     value = json.loads(json.dumps(plain, default=str))
+    if isinstance(rule, Sidecar) and rule.outboundTrafficPolicy is None:
+        return None
     if isinstance(rule, Sidecar) and rule.outboundTrafficPolicy is not None:
         # Plain data lacks default values, and REGISTRY_ONLY is one.
         value["spec"]["outboundTrafficPolicy"] = {"mode": str(rule.outboundTrafficPolicy.mode)}
@@ -192,7 +214,7 @@ def _nginx_settings(loaded: LoadResult, key: Key, value: Mapping[str, Any]) -> D
 def _protects(key: Key, spec: Spec, annotations: Mapping[str, str]) -> bool:
     """Whether an invalid resource that stays plain data could refuse a request."""
     if key.kind == "Sidecar":
-        return "REGISTRY_ONLY" in repr(spec)
+        return SidecarRefusal.of(freeze(spec)).refuses_calls
     if key.kind == "Ingress":
         return any(scope is not RefusalScope.NOTHING for _, scope in annotation_scopes(annotations))
     return (key.group, key.kind) in _UNTYPED_KINDS or "targetRefs" in spec
@@ -263,7 +285,7 @@ def _with_selector(spec: Spec, kind: str) -> Spec | None:
         return None
     if kind in ("EnvoyFilter", "Sidecar"):
         return {**rest, "workloadSelector": {"labels": labels}}
-    return {**rest, "selector": {"matchLabels": labels}}
+    return {**rest, "workloadSelector" if kind == "DestinationRule" else "selector": {"matchLabels": labels}}
 
 
 def _targets(written: Spec) -> Iterator[Spec]:
@@ -279,20 +301,31 @@ def _targets(written: Spec) -> Iterator[Spec]:
 
 def _labels(selector: object, parent: str = "") -> Iterator[tuple[str, str]]:
     """The labels at any depth of a selector. Without one that has a wildcard, it selects more."""
-    for name, each in _fields(selector).items():
+    fields = _fields(selector)
+    for name in ("matchLabels", "labels"):
+        if labels := list(_labels(_unwrapped(fields[name]), name)) if name in fields else []:
+            # A field beside them may be no label, and more labels would select fewer workloads.
+            yield from labels
+            return
+    for name, each in fields.items():
         if isinstance(each, dict):
             yield from _labels(each, name)
         elif name in _SELECTOR_NAMES and parent not in ("matchLabels", "labels"):
             continue
-        elif isinstance(each, str | int | float) and "*" not in f"{name}{each}":
-            yield str(name), _text(each)
+        elif isinstance(value := _unwrapped(each), str | int | float) and "*" not in f"{name}{value}":
+            yield str(name), _text(value)
+
+
+def _unwrapped(value: object) -> object:
+    return value[0] if isinstance(value, list) and len(value) == 1 else value
 
 
 def _authorization_substitutes(spec: Spec, error_paths: set[Path]) -> Iterator[Spec]:
     """Possible substitutes for an AuthorizationPolicy; the first valid one is used."""
     selection = {name: spec[name] for name in SELECTION_FIELDS if name in spec}
-    action = spec.get("action") or "ALLOW"
-    if action == "AUDIT" or (action in ("DENY", "CUSTOM") and not spec.get("rules")):
+    named = with_field_names(spec, AuthorizationPolicy)
+    action = named.get("action") or "ALLOW"
+    if action == "AUDIT" or (action in ("DENY", "CUSTOM") and not named.get("rules")):
         # Such policies never reject requests, with or without errors.
         return
     rule_paths = {path for path in error_paths if path[:2] == ("spec", "rules")}
@@ -305,7 +338,7 @@ def _authorization_substitutes(spec: Spec, error_paths: set[Path]) -> Iterator[S
             # The authorizer is not known.
             yield {**selection, "action": "DENY", "rules": rules}
     # A policy without rules denies nothing that another ALLOW policy allows.
-    denies = similar_names(_text(action).upper(), ("DENY", "CUSTOM"))
+    denies = similar_names(_text(_unwrapped(action)).upper(), Action) not in (["ALLOW"], ["AUDIT"])
     yield {**selection, "action": "DENY", "rules": [{}]} if denies else selection
 
 
@@ -341,45 +374,75 @@ def _mtls_substitutes(spec: Spec, _paths: set[Path]) -> Iterator[Spec]:
     unset = set(spec) <= {"selector", "portLevelMtls"}
     default_mtls = {"mode": "UNSET"} if unset else mode(spec.get("mtls"))
     ports = {port: mode(each) for port, each in _fields(spec.get("portLevelMtls")).items()}
-    if {"mode": "STRICT"} not in (default_mtls, *ports.values()) and "STRICT" not in repr(spec):
+    has_unreadable_ports = bool(spec.get("portLevelMtls")) and not ports
+    may_be_strict = has_unreadable_ports or "STRICT" in map(str.upper, texts_in(dict(spec)))
+    if {"mode": "STRICT"} not in (default_mtls, *ports.values()) and not may_be_strict:
         return
     if ports:
         yield {**selection, "mtls": default_mtls, "portLevelMtls": ports}
     yield {**selection, "mtls": {"mode": "STRICT"}}
 
 
-def _route_substitutes(field: str, match: str, refusal: Spec, spec: Spec, error_paths: set[Path]) -> Iterator[Spec]:
-    """For routes of which some refuse requests: without them, a less specific route would serve these requests."""
-    rules = spec.get(field)
-    if not isinstance(rules, list) or not _REFUSING_RULE.search(repr(rules)):
-        return
+@attrs.frozen
+class _RouteKind:
+    """A kind of route: the names of its list of rules and of their conditions, and a rule that refuses requests."""
 
-    def has_error(*steps: str | int) -> bool:
-        return any(path[: len(steps) + 2] == ("spec", field, *steps) for path in error_paths)
+    resource: type
+    field: str
+    match: str
+    refusal: Spec = Map()
 
-    def refusing(index: int) -> Spec:
-        return {**refusal, match: None if has_error(index, match) else _fields(rules[index]).get(match)}
+    def substitutes(self, spec: Spec, error_paths: set[Path]) -> Iterator[Spec]:
+        """For routes of which some protect requests: without them, a less specific route would serve these requests."""
+        meant = as_meant(spec, self.resource)
+        rules = _as_list(with_field_names(spec, self.resource).get(self.field))
+        if not _REFUSING_RULE.search(repr((rules, meant.get(self.field)))):
+            return
 
-    yield {**spec, field: [refusing(index) if has_error(index) else rule for index, rule in enumerate(rules)]}
-    # Validation sees the errors of a readable document only after those of its structure are gone.
-    yield {**spec, field: [refusal]}
+        def has_error(*steps: str | int) -> bool:
+            return any(path[: len(steps) + 2] == ("spec", self.field, *steps) for path in error_paths)
+
+        def refusing(index: int) -> Spec:
+            conditions = None if has_error(index, self.match) else _fields(rules[index]).get(self.match)
+            return {**self.refusal, self.match: conditions}
+
+        if rules is spec.get(self.field):
+            yield {
+                **spec,
+                self.field: [refusing(index) if has_error(index) else rule for index, rule in enumerate(rules)],
+            }
+        # An error outside the rules may have been meant to restrict any of them.
+        scope = {name: meant[name] for name in _ROUTE_SCOPE if name in meant}
+        if "exportTo" in meant:
+            scope["exportTo"] = encryption.readable_exports(meant)
+        yield {**scope, self.field: [refusing(index) for index in range(len(rules))]}
+        # Validation sees the errors of a readable document only after those of its structure are gone.
+        yield {**scope, self.field: [dict(self.refusal)]}
 
 
+def _as_list(value: object) -> list[Any]:
+    return value if isinstance(value, list) else [value]
+
+
+_ROUTE_SCOPE: Final = ("hosts", "gateways", "parentRefs", "hostnames")
+_DIRECT_REFUSAL: Final = {"directResponse": {"status": REFUSAL_STATUS, "body": {"string": REFUSAL_BODY}}}
 _MIXER_SUBSTITUTES: Final = {
     (MIXER, "rule"): lambda spec, _paths: load_part("mixer", "rule_substitutes")(spec),
     (MIXER, "handler"): lambda spec, _paths: load_part("mixer", "handler_substitutes")(spec),
 }
+_ENCRYPTION_SUBSTITUTES: Final = {
+    (NETWORKING, "DestinationRule"): encryption.rule_substitutes,
+    (NETWORKING, "ServiceEntry"): encryption.entry_substitutes,
+    (NETWORKING, "Gateway"): encryption.gateway_substitutes,
+    (GATEWAY_API, "BackendTLSPolicy"): encryption.backend_substitutes,
+}
 _SUBSTITUTES: Final[Mapping[tuple[str, str], Callable[[Spec, set[Path]], Iterator[Spec]]]] = {
     (SECURITY, "AuthorizationPolicy"): _authorization_substitutes,
     (SECURITY, "PeerAuthentication"): _mtls_substitutes,
-    (NETWORKING, "VirtualService"): partial(
-        _route_substitutes,
-        "http",
-        "match",
-        {"directResponse": {"status": REFUSAL_STATUS, "body": {"string": REFUSAL_BODY}}},
-    ),
-    (GATEWAY_API, "HTTPRoute"): partial(_route_substitutes, "rules", "matches", {}),
-    (GATEWAY_API, "GRPCRoute"): partial(_route_substitutes, "rules", "matches", {}),
+    (NETWORKING, "VirtualService"): _RouteKind(VirtualService, "http", "match", _DIRECT_REFUSAL).substitutes,
+    (GATEWAY_API, "HTTPRoute"): _RouteKind(HTTPRoute, "rules", "matches").substitutes,
+    (GATEWAY_API, "GRPCRoute"): _RouteKind(GRPCRoute, "rules", "matches").substitutes,
+    **_ENCRYPTION_SUBSTITUTES,
     **(_MIXER_SUBSTITUTES if "mixer" in FEATURES else {}),
 }
 _UNTYPED_KINDS: Final = frozenset(

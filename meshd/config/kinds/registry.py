@@ -174,6 +174,9 @@ UNSUPPORTED_PROTECTIONS: frozenset[tuple[str, str]] = frozenset(
 )
 """Other kinds that can refuse requests. They are kept as plain data, so that proxies refuse what they select."""
 
+OUTBOUND_KINDS: frozenset[str] = frozenset({"DestinationRule", "BackendTLSPolicy", "ServiceEntry", "Sidecar"})
+"""Kinds that can encrypt or limit outbound calls."""
+
 PROTECTING_KINDS: frozenset[str] = frozenset(
     {
         "AuthorizationPolicy",
@@ -181,6 +184,7 @@ PROTECTING_KINDS: frozenset[str] = frozenset(
         "RequestAuthentication",
         "WasmPlugin",
         "EnvoyFilter",
+        *OUTBOUND_KINDS,
     }
 )
 """Kinds that are also recognized with a wrong ``apiVersion`` or a misspelt name, so that they get a substitute."""

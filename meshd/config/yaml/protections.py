@@ -14,13 +14,17 @@ from meshd.config.kinds.registry import (
     MESHD,
     MIXER,
     OLD_SECURITY_GROUPS,
+    OUTBOUND_KINDS,
     PROTECTING_KINDS,
     SECURITY,
     TEST_KINDS,
 )
 from meshd.text import similar_names
 
-PROTECTION_KINDS: Final = frozenset({*PROTECTING_KINDS, *(name for _, name in ACCESS_KINDS), "TrafficExtension"})
+PROTECTION_KINDS: Final = (PROTECTING_KINDS - OUTBOUND_KINDS) | {
+    *(name for _, name in ACCESS_KINDS),
+    "TrafficExtension",
+}
 """The kinds that decide about access."""
 
 _GROUPS: Final = (SECURITY, MESHD, EXTENSIONS, MIXER, *sorted(OLD_SECURITY_GROUPS))

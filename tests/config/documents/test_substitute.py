@@ -14,6 +14,7 @@ from meshd.config.documents.source import SourceSet, read_entries
 from meshd.config.documents.substitute import MATCHES_NOTHING, _labels, _rules, _with_selector
 from meshd.config.kinds.fields import FALSE, UntypedResource, thaw
 from meshd.config.model.findings import SUBSTITUTE_IN_FORCE
+from meshd.config.model.unsupported.invalid import is_closed
 from meshd.config.validation import cost
 from meshd.config.validation.security import MAX_RULES
 from meshd.config.yaml.document import Document
@@ -187,7 +188,8 @@ SUBSTITUTES = {
         ({**DENY, "rules": [{**PATH, "when": [UNKNOWN]}]}, {**DENY, "rules": [PATH]}),
         ({**DENY, "rules": [None, PORT]}, {**DENY, "rules": [{}, PORT]}),
         ({**DENY, "rules": [{**PORT, "when": None, "form": []}]}, {**DENY, "rules": [PORT]}),
-        ({"action": 2, "rules": [{**PORT, "form": []}]}, {}),
+        ({"action": 2, "rules": [{**PORT, "form": []}]}, {**DENY, "rules": [{}]}),
+        ({"action": "alow", "rules": [PORT]}, {}),
         ({"rules": PORT}, {}),
         ({**DENY, "rules": [{}] * (MAX_RULES + 1)}, {**DENY, "rules": [{}]}),
         ({**DENY, "rules": PORT}, {**DENY, "rules": [{}]}),
@@ -197,7 +199,7 @@ SUBSTITUTES = {
         ({**CUSTOM, "rules": [{**PORT, "form": []}]}, {**CUSTOM, "rules": [PORT]}),
         ({**WEB, "action": "CUSTOM", "provider": "a", "rules": [PORT]}, {**WEB, **DENY, "rules": [PORT]}),
         ({**WEB, "selectr": {"version": "v1"}}, WEB),
-        ({"selector": {}, "labls": {"app": "web", "a*": "b", "c": "*", "d": ["e"]}}, WEB),
+        ({"selector": {}, "labls": {"app": "web", "a*": "b", "c": "*", "d": ["e", "f"]}}, WEB),
         ({"selector": {"matchLabels": {"v": 1, "on": True}}}, {"selector": {"matchLabels": {"v": "1", "on": "true"}}}),
         ({"selector": {"matchLabels": "web"}}, None),
         ({"workloadSelector": {"app": "web"}, "selectr": {"version": "v1"}}, WEB),
@@ -217,10 +219,10 @@ SUBSTITUTES = {
     "VirtualService": [
         (routes({**ADMIN, "directResponse": {"status": 403, "a": 1}}, ROUTE), routes({**ADMIN, **REFUSAL}, ROUTE)),
         (routes({**ADMIN, **ROUTE}, {"match": [{"url": {}}], **REFUSAL}), routes({**ADMIN, **ROUTE}, REFUSAL)),
-        (routes({**ADMIN, **REFUSAL, "a": 1}, {}), routes(REFUSAL)),
+        (routes({**ADMIN, **REFUSAL, "a": 1}, {}), routes({**ADMIN, **REFUSAL}, REFUSAL)),
         (routes({**ADMIN, **ROUTE, "fault": {"abort": 1}}), routes({**ADMIN, **REFUSAL})),
         (routes({**ROUTE, "unknown": 1}), None),
-        ({"hosts": ["a"], "http": REFUSAL}, None),
+        ({"hosts": ["a"], "http": REFUSAL}, routes(REFUSAL)),
     ],
     "HTTPRoute": [
         ({"rules": [{**PREFIX, "filters": [{"type": "ExternalAuth", "extAuth": {}}]}]}, {"rules": [PREFIX]}),
@@ -239,7 +241,7 @@ SUBSTITUTES = {
     ],
     "Sidecar": [
         ({**CLOSED, "selector": {"app": "web"}}, {**CLOSED, "workloadSelector": {"labels": {"app": "web"}}}),
-        ({"unknown": 1}, None),
+        ({"outboundTrafficPolicy": {"mode": "ALLOW_ANY"}, "unknown": 1}, None),
     ],
     "RequestAuthentication": [({"jwtRules": 1}, {"jwtRules": 1}), ({"selector": "web"}, None)],
     "DestinationRule": [({"targetRefs": [SITE]}, None)],
@@ -365,8 +367,9 @@ def test_a_rule_keeps_its_tls_if_only_names_or_subsets_are_wrong(monkeypatch, su
         spec["subsets"] = [{"name": each} for each in subsets]
     (entry,) = read_entries(Loader(), resource("DestinationRule", "a", spec), "f.yaml")
     assert entry.document is None
-    assert (entry.stand_in and len(entry.stand_in.resource.subsets)) == kept
-    assert kept is None or entry.stand_in.stands_in
+    assert entry.stand_in.stands_in
+    rule = entry.stand_in.resource
+    assert (None if is_closed(rule.trafficPolicy.tls) else len(rule.subsets)) == kept
 
 
 def test_a_policy_without_an_action_keeps_its_valid_rules():

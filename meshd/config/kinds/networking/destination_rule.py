@@ -268,6 +268,8 @@ class ClientTLSSettings:
     insecureSkipVerify: bool | None = None
     caCrl: str = ""
 
+    REFUSED: ClassVar[tuple[str, ...]] = ("caCertCredentialName",)
+
 
 @attrs.frozen
 class PortTrafficPolicy:

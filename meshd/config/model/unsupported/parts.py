@@ -15,6 +15,7 @@ from meshd.config.kinds.fields import TRUE
 from meshd.config.yaml.document import Document, Path
 from meshd.protocol.snapshot.envoy import ClusterCondition, RouteCondition
 from meshd.protocol.snapshot.matches import Direction, Redirect, StringMatch
+from meshd.protocol.snapshot.names import DYNAMIC_DNS, PASSTHROUGH
 from meshd.protocol.snapshot.route import DirectResponse, Forward
 
 ACCEPT_UNENFORCED: Final = "meshd.dev/accept-unenforced"
@@ -93,7 +94,7 @@ class Clusters(ClusterCondition):
 
 Traffic: TypeAlias = Chains | Routes | Clusters
 
-UNKNOWN_HOSTS: Final = Clusters(name="PassthroughCluster")
+UNKNOWN_HOSTS: Final = (Clusters(name=PASSTHROUGH), Clusters(name=DYNAMIC_DNS))
 """The traffic that ``REGISTRY_ONLY`` refuses."""
 
 

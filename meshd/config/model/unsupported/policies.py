@@ -122,24 +122,9 @@ def unsupported_pseudo_headers(document: Document) -> Iterator[UnsupportedPart]:
 
 
 def unsupported_invalid_resource(document: Document, targets: Targets) -> Iterator[UnsupportedPart]:
-    """The substitute for an invalid resource (``documents/substitute.py``)."""
-    if document.kind in ("Sidecar", "ConfigMap"):
-        selections = (Selection(_restricted_workloads(document, targets), OUTBOUND, UNKNOWN_HOSTS),)
-        yield UnsupportedPart(("spec",), "REGISTRY_ONLY", selections=selections)
-    else:
-        chains = Chains(tcp=_covers_tcp(document))
-        yield UnsupportedPart(("spec",), "the policy", selections=targets.select(document, POLICY_DIRECTIONS, chains))
-
-
-def _restricted_workloads(document: Document, targets: Targets) -> Workloads:
-    """The workloads that would get the outbound traffic policy of a resource."""
-    if document.kind != "Sidecar":
-        return Workloads(default_of="MeshConfig")
-    if labels := look_up_map(document.resource.get("spec", "workloadSelector", "labels")):
-        # The selector of a Sidecar counts only in its own namespace, also in the root namespace.
-        return Workloads(document.namespace, tuple(sorted(labels.items())))
-    namespace = "" if document.namespace == targets.config.rootNamespace else document.namespace
-    return Workloads(namespace, default_of="Sidecar")
+    """The substitute for an invalid policy (``documents/substitute.py``)."""
+    chains = Chains(tcp=_covers_tcp(document))
+    yield UnsupportedPart(("spec",), "the policy", selections=targets.select(document, POLICY_DIRECTIONS, chains))
 
 
 def unsupported_installation(document: Document, targets: Targets) -> Iterator[UnsupportedPart]:
@@ -149,8 +134,10 @@ def unsupported_installation(document: Document, targets: Targets) -> Iterator[U
     paths = [(*prefix, "outboundTrafficPolicy", "mode") for prefix in reversed(SETTINGS_PATHS["mesh"])]
     path = next((each for each in paths if document.resource.get(*each)), paths[0])
     current_mode = targets.config.outboundTrafficPolicy.mode
-    if document.resource.get(*path) == "REGISTRY_ONLY" and current_mode is not OutboundTrafficPolicyMode.REGISTRY_ONLY:
-        selections = (Selection(_restricted_workloads(document, targets), OUTBOUND, UNKNOWN_HOSTS),)
+    mode = document.resource.get(*path)
+    is_unreadable = document.stands_in and mode not in (None, *OutboundTrafficPolicyMode)
+    if (mode == "REGISTRY_ONLY" or is_unreadable) and current_mode is not OutboundTrafficPolicyMode.REGISTRY_ONLY:
+        selections = tuple(Selection(Workloads(default_of="MeshConfig"), OUTBOUND, each) for each in UNKNOWN_HOSTS)
         yield UnsupportedPart(
             path, "REGISTRY_ONLY", selections=selections, alternative="the same setting in the ConfigMap istio"
         )

@@ -9,8 +9,8 @@ import attrs
 
 from meshd.config.extensions.registry import ACCESS_KINDS
 from meshd.config.kinds.fields import UntypedResource
-from meshd.config.kinds.registry import APPS, CORE, EXTENSIONS, MESHD, MIXER, NETWORKING, SECURITY, is_attached_kind
-from meshd.config.model.unsupported import envoy_filters, policies
+from meshd.config.kinds.registry import APPS, EXTENSIONS, MESHD, MIXER, NETWORKING, SECURITY, is_attached_kind
+from meshd.config.model.unsupported import envoy_filters, invalid, policies
 from meshd.config.model.unsupported.parts import (
     Selection,
     TrafficRefusal,
@@ -45,7 +45,8 @@ _FINDERS_BY_KIND: Final[Mapping[tuple[str, str], Callable[[Document, Targets], I
     (MIXER, "rule"): policies.unsupported_mixer_rule,
     (MESHD, "Rollout"): policies.unsupported_rollout,
     # Documents of these kinds are plain data only if they are substitutes.
-    **dict.fromkeys((*POLICIES, (NETWORKING, "Sidecar"), (CORE, "ConfigMap")), policies.unsupported_invalid_resource),
+    (NETWORKING, "Sidecar"): invalid.unsupported_sidecar,
+    **dict.fromkeys(POLICIES, policies.unsupported_invalid_resource),
 }
 
 
