@@ -222,7 +222,7 @@ EXAMPLES = {
 }  # fmt: skip
 
 WITHOUT_EXAMPLE = {(GATEWAY_API, "Gateway"), (GATEWAY_API, "ListenerSet")}
-"""Their routes name them as parents, so nothing serves these routes while they are invalid."""
+"""They have no substitute, which could start proxies with a public address. They serve no route while invalid."""
 
 
 # The mistakes.

@@ -71,7 +71,7 @@ def _is_valid(problems: Iterator[Problem]) -> bool:
 
 def readable_exports(meant: Spec) -> list[str]:
     """The namespaces that can be read. An unreadable one counts as the resource's own."""
-    namespaces = []
+    namespaces: list[str] = []
     for namespace in meant.get("exportTo", ()):
         is_valid = namespace and _is_valid(check_export_to([namespace], (), "", none_allowed=True))
         namespaces += [namespace] if is_valid else _PRIVATE

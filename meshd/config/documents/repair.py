@@ -90,7 +90,7 @@ def _map(value: object, item_type: Any) -> dict[str, Any] | None:
 
 def _scalar(value: object, cls: Any) -> object:
     if isinstance(value, dict) and len(value) == 1:
-        return as_meant(*value.values(), cls)
+        return as_meant(next(iter(value.values())), cls)
     if not isinstance(value, str | int | float):
         return None
     text = str(value).lower() if isinstance(value, bool) else str(value)

@@ -9,6 +9,7 @@ from meshd.app.envoy.preview import snapshot_differences
 from meshd.config.compiler.ambient import pod_address_differences, pod_addresses
 from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.snapshot import compile_snapshot
+from meshd.config.documents.source import read_entries
 from meshd.config.model.mesh import MeshBuilder
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.protocol.snapshot.chains import (
@@ -31,7 +32,7 @@ from tests.support.builders.ambient import (
     to,
     waypoint,
 )
-from tests.support.builders.documents import documents
+from tests.support.builders.documents import LOADER, documents
 from tests.support.builders.resources import resource
 from tests.support.servers.envoy import translated
 
@@ -218,6 +219,18 @@ def test_only_unknown_destinations_get_automatic_tls():
         "AUTO",
         "SIMPLE",
     ]
+
+
+def test_an_invalid_sidecar_sends_no_call_of_an_unknown_host_to_a_pod():
+    sidecar = resource("Sidecar", "a", {"outboundTrafficPolicy": {"mode": "REGISTRY"}})
+    (entry,) = read_entries(LOADER, sidecar, "a.yaml")
+
+    def pods(*more):
+        groups = compiled((*documents(AMBIENT_NAMESPACE + WEB), *more)).endpoints
+        return [pod for group in groups if group.cluster == "PassthroughCluster" for pod in group.endpoints]
+
+    assert pods()
+    assert not pods(entry.stand_in)
 
 
 ONLY_GET = {"to": [{"operation": {"methods": ["GET"]}}]}

@@ -11,6 +11,7 @@ from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.documents.substitute import strictest_substitute
 from meshd.config.documents.text import as_object
 from meshd.config.model.mesh import Mesh
+from meshd.config.model.unsupported.invalid import NOBODY, is_closed
 from meshd.protocol.snapshot import encoder, packer
 from tests.robustness.teams.mutations import DOCUMENTS
 from tests.support.builders.documents import documents
@@ -199,7 +200,7 @@ def test_a_bug_in_cached_results_rejects_nothing():
         (
             "DestinationRule",
             "{host: a.test, trafficPolicy: {tls: {mode: SIMPLE}}}",
-            "{host: a.test, trafficPolicy: {tls: {mode: ISTIO_MUTUAL}}}",
+            f"{{host: a.test, trafficPolicy: {{tls: {{mode: SIMPLE, sni: {NOBODY}, subjectAltNames: [{NOBODY}]}}}}}}",
         ),
         ("VirtualService", "{hosts: [a.test], http: [{directResponse: {status: 403}}]}", None),
         ("RequestAuthentication", "{jwtRules: [{issuer: a, jwksUri: 'https://a.test'}]}", None),
@@ -239,7 +240,7 @@ def test_a_destination_rule_loses_its_subsets_first_and_never_its_tls():
     (declared,) = documents(team_a("DestinationRule", spec))
     first = substitute_of(declared)
     assert (first.stands_in, first.resource) == (True, attrs.evolve(declared.resource, subsets=()))
-    assert substitute_of(first).resource.trafficPolicy.tls.mode == "ISTIO_MUTUAL"
+    assert is_closed(substitute_of(first).resource.trafficPolicy.tls)
 
 
 @pytest.mark.parametrize("more", [{}, {"trafficPolicy": {"loadBalancer": {"simple": "RANDOM"}}}])

@@ -268,8 +268,6 @@ class ClientTLSSettings:
     insecureSkipVerify: bool | None = None
     caCrl: str = ""
 
-    REFUSED: ClassVar[tuple[str, ...]] = ("caCertCredentialName",)
-
 
 @attrs.frozen
 class PortTrafficPolicy:

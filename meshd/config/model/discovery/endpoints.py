@@ -400,7 +400,11 @@ class _Steps:
         services = merge_services_by_visibility(service for _, service in declared)
         if split is not None:
             services = tuple(attrs.evolve(each, split=split) if each.is_balanced else each for each in services)
-        return _HostServices(services, backends, self._health_problem(services, backends), tuple(restrictions))
+        problem = self._health_problem(services, backends)
+        invalid = next((document for document, _ in declared if document.stands_in), None)
+        if invalid is not None and not any(listed for _, listed in backends):
+            problem = f"{invalid.key} is invalid: correct it"
+        return _HostServices(services, backends, problem, tuple(restrictions))
 
     def _health_problem(self, services: Sequence[Service], backends: Backends) -> str | None:
         """Why no endpoint of a host serves, if that is known."""

@@ -13,7 +13,7 @@ from typing import Any, Final
 import attrs
 
 from meshd.config.kinds.fields import TRUE, Map
-from meshd.config.kinds.networking.entries import ServiceEntry, WorkloadEntry
+from meshd.config.kinds.networking.entries import Resolution, ServiceEntry, WorkloadEntry
 from meshd.config.model.discovery.localities import NETWORK, locality_of
 from meshd.config.model.discovery.services import Port, Service
 from meshd.config.model.discovery.tunnels import TunnelRoute, tunnel_route
@@ -296,6 +296,9 @@ def backends_of_entry(
         return backends_of_workloads(service, (from_endpoint(entry, document) for entry in spec.endpoints))
     if service.selector:
         return backends_of_workloads(service, selected)
+    if document.stands_in and spec.resolution is Resolution.STATIC:
+        # The substitute for an invalid entry must not lead to its host.
+        return backends_of_workloads(service, ())
     return backends_of_names(service, (service.host,))
 
 

@@ -67,6 +67,7 @@ from meshd.config.model.gateway_api.tls import (
 from meshd.config.model.hosts import overlaps, service_host
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.secrets import secret_at
+from meshd.config.model.unsupported.invalid import NOBODY
 from meshd.config.yaml.document import Document, Key
 from meshd.grouping import grouped
 
@@ -503,7 +504,9 @@ def _policy_conditions(
     faults = [_authority_fault(each, policy.namespace, secrets) for each in references]
     fault = next(filter(None, faults), None)
     rejected = next((each for each in targets if each.fault), None)
-    if rejected is not None and all(each.fault for each in targets):
+    if policy.resource.validation.hostname == NOBODY:
+        yield rejected_condition("Invalid", "the policy is invalid, so proxies refuse the calls of its targets")
+    elif rejected is not None and all(each.fault for each in targets):
         yield rejected_condition(rejected.reason, rejected.fault)
     elif fault is not None and all(faults):
         yield rejected_condition(NO_AUTHORITY, fault.message)

@@ -5,11 +5,12 @@ from __future__ import annotations
 import attrs
 import pytest
 
+from meshd.config.documents.source import read_entries
 from meshd.config.kinds.fields import freeze, thaw
 from meshd.config.model.gateway_api.status.conditions import OWN_CONTROLLER, ResourceStatus
 from meshd.config.model.gateway_api.status.evaluation import resource_statuses
 from meshd.config.model.mesh import Mesh
-from tests.support.builders.documents import documents
+from tests.support.builders.documents import LOADER, documents
 from tests.support.builders.gateway_api import CLASS, condition_texts
 from tests.support.builders.resources import resource
 
@@ -245,6 +246,13 @@ def test_the_certificates_of_a_policy(authority: str, expected: dict[str, str]) 
     [(gateway, conditions)] = statuses(policy(authority=authority))["tls"].ancestors or ()
     assert (gateway.namespace, gateway.name) == ("default", "door")
     assert condition_texts(conditions) == expected
+
+
+def test_an_invalid_policy_is_not_accepted() -> None:
+    (entry,) = read_entries(LOADER, policy(authority="ConfigMap, nam: roots"), "a.yaml")
+    found = (*documents(CLASS + DOOR + SERVICE + route()), entry.stand_in)
+    [(_, conditions)] = resource_statuses(found, Mesh.of(found), {})[-1].ancestors
+    assert condition_texts(conditions)["Accepted"] == "False Invalid"
 
 
 def test_the_older_of_two_policies_for_a_service_applies() -> None:
