@@ -226,7 +226,8 @@ def test_an_invalid_sidecar_sends_no_call_of_an_unknown_host_to_a_pod():
     (entry,) = read_entries(LOADER, sidecar, "a.yaml")
 
     def pods(*more):
-        groups = compiled((*documents(AMBIENT_NAMESPACE + WEB), *more)).endpoints
+        mesh = MeshBuilder().build((*documents(AMBIENT_NAMESPACE + WEB), *more))
+        groups = compile_snapshot(mesh, AMBIENT).endpoints
         return [pod for group in groups if group.cluster == "PassthroughCluster" for pod in group.endpoints]
 
     assert pods()
