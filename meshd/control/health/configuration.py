@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from meshd.config.model.findings import HELD_BACK, KEPT_WITHOUT_FILE
+from meshd.config.model.findings import HELD_BACK, KEPT_WITHOUT_FILE, SUBSTITUTE_IN_FORCE
 from meshd.control.health.lines import first_details
 from meshd.protocol.messages.health import (
     CONTROL,
@@ -37,6 +37,10 @@ def check_findings(findings: Sequence[FindingRow], part: str = CONTROL) -> Line:
             # Neither the kept and held resources nor the errors that cause this may hide the others.
             for code in _CONSEQUENCES:
                 details += first_details([f"{row.origin}: {row.message}" for row in rows if row.code == code])
+            if state == ERROR:
+                # These warnings say which traffic the errors have closed.
+                refusals = (row for row in findings if row.code == SUBSTITUTE_IN_FORCE)
+                details += first_details([f"{row.origin}: {row.message}" for row in refusals])
             text = f"the configuration has {format_count(len(rows), level.lower())}"
             # Without a path, the command analyzes the configuration of a control plane.
             command = "meshd analyze" if part == CONTROL else "meshd analyze PATH"

@@ -222,12 +222,13 @@ def test_only_unknown_destinations_get_automatic_tls():
 
 
 def test_an_invalid_sidecar_sends_no_call_of_an_unknown_host_to_a_pod():
-    sidecar = resource("Sidecar", "a", {"outboundTrafficPolicy": {"mode": "REGISTRY"}})
+    selector = {"labels": {"app": "client"}}
+    sidecar = resource("Sidecar", "a", {"workloadSelector": selector, "outboundTrafficPolicy": {"mode": "REGISTRY"}})
     (entry,) = read_entries(LOADER, sidecar, "a.yaml")
 
     def pods(*more):
         mesh = MeshBuilder().build((*documents(AMBIENT_NAMESPACE + WEB), *more))
-        groups = compile_snapshot(mesh, AMBIENT).endpoints
+        groups = compile_snapshot(mesh, ProxyAttributes(address="10.0.0.9", labels=(("app", "client"),))).endpoints
         return [pod for group in groups if group.cluster == "PassthroughCluster" for pod in group.endpoints]
 
     assert pods()

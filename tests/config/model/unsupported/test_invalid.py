@@ -7,6 +7,8 @@ import pytest
 from meshd.config.documents.merge import apply_source_set
 from meshd.config.documents.source import SourceSet, read_entries
 from meshd.config.model.findings import SUBSTITUTE_IN_FORCE
+from meshd.control.health.configuration import check_findings
+from meshd.protocol.messages.operator import FindingRow
 from meshd.protocol.snapshot.cluster import Discovery
 from meshd.testing import Mesh
 from tests.support.builders.compiled import SIDECAR, cluster, compile_for, endpoints
@@ -104,3 +106,11 @@ def test_the_host_of_an_invalid_entry_names_it() -> None:
     snapshot = compile_for(SIDECAR, invalid("ServiceEntry", "hosts: [a.test], ports: [{number: 80}]"), ())
     assert cluster(snapshot, "outbound|80||a.test").health_problem == "ServiceEntry default/a is invalid: correct it"
     assert not endpoints(snapshot, "outbound|80||a.test")
+
+
+def test_the_check_shows_what_an_error_has_closed() -> None:
+    findings = apply_source_set(
+        {}, SourceSet("files", read_entries(LOADER, invalid("Sidecar", CLOSED), "f.yaml"))
+    ).findings
+    line = check_findings([FindingRow(**finding.to_json()) for finding in findings])
+    assert line.details[-1].endswith("refuse their calls of unknown hosts")
