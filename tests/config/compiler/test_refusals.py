@@ -159,7 +159,10 @@ async def test_unknown_hosts_stay_refused(mesh: Mesh, text: str) -> None:
     mesh.service("reviews")
     assert (await mesh.call("frontend", "GET http://reviews/")).status == 200
     reason = (await mesh.call("frontend", "GET http://192.0.2.1/")).reason
-    assert "is invalid, so meshd refuses the traffic" in reason or "so it refuses the affected traffic" in reason
+    if text == SETTINGS:
+        assert "outboundTrafficPolicy is REGISTRY_ONLY" in reason
+    else:
+        assert "is invalid, so meshd refuses the traffic" in reason or "so it refuses the affected traffic" in reason
 
 
 async def test_traffic_follows_the_changes_of_a_filter(mesh: Mesh) -> None:

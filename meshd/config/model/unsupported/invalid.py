@@ -70,7 +70,7 @@ class SidecarRefusal:
             protocol = look_up_text(listener, "port", "protocol").upper()
             if look_up(listener, "tls") is not None or protocol in ("HTTPS", "TLS"):
                 ports.append(look_up_port(listener, "port", "number"))
-        return cls(look_up(spec, "egress") is not None, limits_egress, tuple(dict.fromkeys(ports)))
+        return cls(bool(look_up(spec, "egress")), limits_egress, tuple(dict.fromkeys(ports)))
 
     @property
     def refuses_calls(self) -> bool:
