@@ -404,9 +404,6 @@ def test_no_mistake_beside_the_content_opens_a_call(name: str) -> None:
         "version": {**valid, "apiVersion": f"{valid['apiVersion']}0"},
         "kind": {**valid, "kind": valid["kind"][:-1]},
     }
-    if example.kind in {"Gateway", "VirtualService", "HTTPRoute", "ConfigMap"}:
-        # The loader recognizes these kinds only by their exact names.
-        del versions["version"], versions["kind"]
     problems = [f"{what}: {each}" for what, invalid in versions.items() for each in problems_with(example, invalid)]
     assert not problems, "\n".join(problems)
 

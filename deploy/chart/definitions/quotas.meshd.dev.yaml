@@ -25,10 +25,10 @@ spec:
               of requests, as in a RateLimit: each combination of their values is one consumer. Without `by`, all requests
               share the amount. A period begins at midnight in `timeZone` (by default UTC); a week begins on Monday. A request
               uses `cost` of the amount. With `costHeader`, it uses the number that the application sends in this response
-              header. If the control plane does not answer, each proxy accepts requests up to the amount that was left, and
-              reports the used amount later. With `failureModeDeny`, the proxies answer such requests with 503. The control
-              plane counts, unless `redis` names a Redis server as `HOST:PORT`. With `quotaHeaders`, every response contains
-              the remaining amount, not only a rejection.'
+              header. If the control plane does not answer, each proxy accepts requests up to the amount that was left, or
+              the whole amount for a consumer that it does not know, and reports them later. With `failureModeDeny`, the proxies
+              answer such requests with 503. The control plane counts, unless `redis` names a Redis server as `HOST:PORT`.
+              With `quotaHeaders`, every response contains the remaining amount, not only a rejection.'
             type: object
             x-kubernetes-preserve-unknown-fields: true
             properties:

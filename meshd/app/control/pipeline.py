@@ -26,9 +26,11 @@ from meshd.app.control.changes import (
 )
 from meshd.app.control.delayed import DelayedFindings
 from meshd.app.control.envoy import EnvoyWarnings
+from meshd.app.control.exposure import ContainerPorts
 from meshd.app.control.kubernetes.remotes import SourceMetrics, Sources
 from meshd.app.control.kubernetes.store import open_remote_clusters
 from meshd.app.control.mesh_flags import FlagSettings
+from meshd.app.control.placement import MisplacedProtections
 from meshd.app.control.protections import ProtectionFindings
 from meshd.app.control.proxies import ProxyRegistry
 from meshd.app.control.settings import ControlSettings
@@ -121,7 +123,11 @@ class ConfigPipeline:
         self._analysis = BackgroundAnalysis(self._delivery_time, on_loaded, self.mesh_builder.copy)
         self._envoy_warnings = EnvoyWarnings(self._publisher, self._nodes, deps.wall_clock)
         self._protections = ProtectionFindings(self._publisher, self._nodes, self._analysis, deps.work)
-        self.delayed = DelayedFindings(self._publisher, self._nodes, self._analysis, deps.work, self._protections)
+        misplaced = MisplacedProtections(self._analysis, self._nodes, self.store.route_hold, deps.wall_clock())
+        self.delayed = DelayedFindings(
+            self._publisher, self._nodes, self._analysis, deps.work, self._protections, misplaced
+        )
+        self._container_ports = ContainerPorts(self._nodes)
         sources = self._open_sources(startup, (*state.registries, ProxySource(self._nodes)))
         self._merger, self.supervisor = sources.merger, sources.supervisor
         self.remotes = open_remote_clusters(settings, deps, sources, startup.pod_events)
@@ -171,7 +177,7 @@ class ConfigPipeline:
         if incoming.name == self.store.source.name:
             self._read_version.update(self._merger.changed_documents(incoming.name))
             self._stale_reason = incoming.stale
-            if incoming.hold != self._nodes.sites.hold:
+            if incoming.hold != self._nodes.sites.hold or self._nodes.sites.findings:
                 self._nodes.set_hold(incoming.hold)
                 # A start must not publish the hosts of containers from before the hold was known.
                 self._merger.expect(REGISTRATIONS)
@@ -258,7 +264,7 @@ class ConfigPipeline:
             build = partial(self.mesh_builder.build, jwks=self._jwt.jwks, home=remotes.home)
             mesh = quarantine.run(lambda: build(quarantine.documents), partial(Mesh.of, home=remotes.home))
             documents = quarantine.documents
-            mesh = self._with_certificates(mesh)
+            mesh = self._container_ports.close(self._with_certificates(mesh), documents)
             # Trusted roots come first, because the published configuration may need them.
             self._domains.adopt(mesh.config.caCertificates)
             self._nodes.follow_pods(documents, remotes.home, remotes.listed)

@@ -24,6 +24,7 @@ from meshd.app.control.store_url import (
 from meshd.app.mesh_config import with_settings_of
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.config.documents.directory import DirectoryStore
+from meshd.config.documents.hold import RouteHold
 from meshd.config.documents.source import Pending, Source
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import CLUSTER_PREFIX
@@ -82,6 +83,7 @@ class OpenStore:
     """Writes to the store where this is a program with its own validation, in place of files."""
     change: StoreChange | None = None
     """None unless the state directory had another store before."""
+    route_hold: RouteHold = attrs.field(factory=RouteHold, kw_only=True)
     # Only a directory has the other fields.
     name_of: Callable[[str], str] = str
     """Converts the file of an origin to the name of a text."""
@@ -148,6 +150,7 @@ def open_store(
         pending=lambda: files.pending,
         seen=saved.seen,
         reader=reader,
+        route_hold=reader.route_hold,
     )
 
 
@@ -178,7 +181,9 @@ def _open_etcd(settings: ControlSettings, state: Path, deps: ProcessDependencies
     )
     change = _find_change(last_valid, roots, state, loader)
     # etcd also has the history.
-    return OpenStore(store, _versions(store, deps), store, lambda: store.content, store, change=change)
+    return OpenStore(
+        store, _versions(store, deps), store, lambda: store.content, store, change=change, route_hold=store.route_hold
+    )
 
 
 def _open_cluster(settings: ControlSettings, state: Path, deps: ProcessDependencies, events: PodEvents) -> OpenStore:
@@ -196,6 +201,7 @@ def _open_cluster(settings: ControlSettings, state: Path, deps: ProcessDependenc
         lambda: cluster.content,
         validating=cluster,
         change=_find_change(last_valid, (CLUSTER_PREFIX,), state, loader),
+        route_hold=cluster.source.objects.route_hold,
     )
 
 

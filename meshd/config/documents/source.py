@@ -92,11 +92,13 @@ class Pending:
 
 @attrs.frozen
 class Hold:
-    """A store has an unreadable protection, so other sources must publish no new route either."""
+    """A store has an unreadable or misplaced protection, so other sources must publish no new route either."""
 
     cause: str
     since: float
     """Seconds since the epoch."""
+    namespaces: frozenset[str] | None = None
+    """Those whose services the protection may be meant for; None for all."""
 
 
 @attrs.frozen

@@ -273,8 +273,8 @@ CONFIG_CODES: Final = (
         "MD0083",
         "PolicyRefusesInDoubt",
         Level.WARNING,
-        "A resource that could refuse requests is invalid, and has no earlier valid version. It fails closed: proxies deny "
-        "every request that it might cover.",
+        "A resource that could refuse requests, asks for TLS or limits egress is invalid, and has no earlier valid "
+        "version. It fails closed, and the message says which traffic proxies refuse.",
         "Correct the resource, or remove it.",
     ),
     Code(

@@ -61,7 +61,13 @@ from meshd.config.kinds.registry import (
 from meshd.config.yaml import hints
 from meshd.config.yaml.annotations import without_internal_marks
 from meshd.config.yaml.document import Document, Key, Origin, Path
-from meshd.config.yaml.namespaces import directory_namespace, foreign_namespace_error, is_local, placement_problem
+from meshd.config.yaml.namespaces import (
+    directory_namespace,
+    foreign_namespace_error,
+    is_local,
+    placement_problem,
+    published_password_error,
+)
 from meshd.config.yaml.parser import DEFAULT_LIMITS, Limits, ParseResult, Tree, parse, too_many_error
 from meshd.config.yaml.positions import Node, Positions, pack_mark
 from meshd.config.yaml.protections import PROTECTION_KINDS, may_be_protection
@@ -70,6 +76,8 @@ from meshd.masking import has_hidden_secrets
 from meshd.text import printable, read_text, similar_names
 
 ENVELOPE = frozenset({"apiVersion", "kind", "metadata", "status"})
+ROUTE_AND_SETTINGS_KINDS = ("Gateway", "VirtualService", "HTTPRoute", "GRPCRoute", "ConfigMap")
+"""They get a substitute despite a wrong version or a misspelt name."""
 _API_VERSION = re.compile(r"[a-z0-9][a-z0-9.-]*/[a-z][a-z0-9-]*")
 _MESH_GROUPS = sorted({MESHD, *(kind.group for kind in KINDS if kind.group.endswith("istio.io"))})
 
@@ -315,8 +323,11 @@ class Loader:
     def _confined_object(self, value: Any, marks: Positions, origin: Origin, text: _Text) -> LoadResult:
         """An object of a namespace directory. It never gets the key of a resource outside that namespace."""
         metadata = value.get("metadata") if isinstance(value, dict) else None
-        if isinstance(metadata, dict) and is_local(metadata):
-            return LoadResult(origin, marks=marks)
+        if isinstance(metadata, dict):
+            if is_local(metadata, value.get("kind")):
+                return LoadResult(origin, marks=marks)
+            if problem := published_password_error(metadata, self.namespace):
+                return LoadResult(origin, problems=(problem,), marks=marks, may_protect=True)
         written = metadata.get("namespace") if isinstance(metadata, dict) else None
         is_misplaced = bool(written) and written != self.namespace
         if is_misplaced:
@@ -411,7 +422,9 @@ class Loader:
             for kind in self._kinds.values()
             if (kind.name in PROTECTING_KINDS or (kind.group, kind.name) in ACCESS_KINDS) and kind.name in meant
         )
-        kind = next(candidates, None)
+        # Two groups have a Gateway, and other tools have routes and ConfigMaps. So these kinds need their own group.
+        in_group = (self._kinds.get((group, name)) for name in ROUTE_AND_SETTINGS_KINDS if name in meant)
+        kind = next(candidates, None) or next(filter(None, in_group), None)
         if kind is None:
             return attrs.evolve(loaded, creates=_created_secret(value, self.namespace))
         corrected = {**value, "apiVersion": kind.api_version, "kind": kind.name}

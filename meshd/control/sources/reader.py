@@ -27,7 +27,7 @@ from meshd.config.documents.directory import (
 from meshd.config.documents.hold import RouteHold
 from meshd.config.documents.readings import MAX_WAIT, REMOVAL_REST, REST, Scan, State, decide, start
 from meshd.config.documents.removals import MOUNT_DELETED, Reading, is_policy, places_of
-from meshd.config.documents.source import Hold, Place, SourceLost, SourceSet, loss_finding
+from meshd.config.documents.source import Place, SourceLost, SourceSet, loss_finding
 from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import KEPT_WITHOUT_FILE, LAST_GOOD_IN_FORCE, Finding
 from meshd.config.yaml.document import Key, Origin
@@ -73,7 +73,7 @@ class FileReader:
         self._roots = tuple(str(Path(path).absolute()) for path in store.paths)
         self._state = start(Tree(), (), {}, Tree())
         self._result = SourceSet(self.name)
-        self._hold = RouteHold()
+        self.route_hold = RouteHold()
         # What the first reading finds unreadable has been so since the start, or longer.
         self._held_since = store.wall_clock()
         self._written: dict[str, str] = {}
@@ -129,7 +129,7 @@ class FileReader:
         if state.is_starting:
             if before.wait is None:
                 log.info("the start waits until the files no longer change, and Git has finished")
-        elif state.published is not before.published:
+        elif state.published is not before.published or self.route_hold.depends_on_workloads:
             if before.is_starting:
                 self._finish_start(before.published, state.published)
             result = self._publish(state.published)
@@ -179,13 +179,13 @@ class FileReader:
 
     def _hold_routes(self, sources: SourceSet) -> SourceSet:
         if self._last_good is None:
-            return self._hold.apply(sources)
-        sources = self._hold.apply(sources, partial(self._last_good.recall_entries, loader=self._store.loader))
-        cause = self._hold.cause
-        self._held_since = (self._held_since or self._store.wall_clock()) if cause else 0.0
+            return self.route_hold.apply(sources)
+        sources = self.route_hold.apply(sources, partial(self._last_good.recall_entries, loader=self._store.loader))
+        hold = self.route_hold.for_other_sources(self._held_since or self._store.wall_clock())
+        self._held_since = 0.0 if hold is None else hold.since
         if self._memory is not None:
             self._memory.record = attrs.evolve(self._memory.record, held_since=self._held_since)
-        return attrs.evolve(sources, hold=Hold(cause, self._held_since)) if cause else sources
+        return attrs.evolve(sources, hold=hold)
 
     def _wait_findings(self) -> list[Finding]:
         """Report a wait that is longer than usual, and the resources that it keeps."""
@@ -220,6 +220,7 @@ class FileReader:
         if self._memory is not None:
             versions, record = self._memory.recall()
             self._held_since = record.held_since or self._held_since
+            self.route_hold.recalled_since = record.held_since
             if record.roots in ((), self._roots):
                 places = {place for place in versions if is_below(place[1], self._store.paths)}
                 policies = [place for place in places if is_policy(place[0])]

@@ -86,6 +86,8 @@ class EtcdStore:
     shared: ConfigurationHistory = attrs.field(factory=ConfigurationHistory, init=False)
     recorded: ConfigurationHistory = attrs.field(factory=ConfigurationHistory, init=False)
     content: StoreContent = attrs.field(factory=StoreContent, init=False)
+    route_hold: RouteHold = attrs.field(factory=RouteHold, init=False)
+    """Each write gets a new one with the same ``searches``."""
     _head: Item | None = attrs.field(default=None, init=False)
     """A restored etcd uses its revisions again, so only the whole item identifies a head."""
     _texts: dict[str, bytes] = attrs.field(factory=dict, init=False)
@@ -187,14 +189,14 @@ class EtcdStore:
     def _check_routes(self, texts: Mapping[str, bytes | None]) -> None:
         """Refuse a route that would be held back: no record tells a starting control plane which routes have run."""
         present = self.read()
-        if not present.findings and not any(entry.may_protect for entry in present.entries):
-            return
         entries = [entry for entry in present.entries if entry.file not in texts]
         for name, text in texts.items():
             entries += read_entries(self._loader, text or b"", name)
         missing = tuple(finding for finding in present.findings if finding.origin.file not in texts)
         running = [entry for entry in present.entries if entry.document is not None]
-        planned = RouteHold().apply(SourceSet(self.name, entries, missing), lambda _wanted: running)
+        planned = RouteHold(self.route_hold.searches).apply(
+            SourceSet(self.name, entries, missing), lambda _wanted: running
+        )
         for finding in (finding for entry in planned.entries for finding in entry.findings):
             if finding.code == HELD_BACK:
                 raise NotWritable(f"nothing was changed: {finding.resource}: {finding.message}")

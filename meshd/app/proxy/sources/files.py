@@ -7,6 +7,7 @@ import logging
 import os
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from random import Random
 from typing import TYPE_CHECKING
@@ -21,14 +22,16 @@ from meshd.app.proxy.sources.errors import start_error
 from meshd.app.settings import MeshFiles
 from meshd.certs.spiffe.id import SpiffeId
 from meshd.config.documents.directory import DirectoryStore, unreadable_finding
+from meshd.config.documents.hold import Misplaced
 from meshd.config.documents.merge import MergeResult, apply_source_set, combine_sources
 from meshd.config.documents.source import Entry, SourceSet, read_entries
 from meshd.config.documents.version import Change
 from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import HELD_BACK, Finding
 from meshd.config.model.proxy import ProxyAttributes
-from meshd.config.yaml.document import PUBLISH_FLAG_FILE
+from meshd.config.yaml.document import PUBLISH_FLAG_FILE, Document
 from meshd.config.yaml.loader import Loader
+from meshd.config.yaml.protections import PROTECTION_KINDS
 from meshd.control.quotas.counters import QUOTAS_FILE, SharedQuotas
 from meshd.control.sources.files import FileSource, Store, make_watcher, wait_until
 from meshd.control.sources.merger import SourceMerger
@@ -119,6 +122,8 @@ class StaticSource:
 
         clock = ReadingClock()
         directory, self._reader, store = _open_store(config, wall_clock, clock)
+        if scope.kind == "gateway":
+            self._reader.route_hold.searches.append(partial(_find_misplaced, scope))
         sources = _read_first(store, clock)
         settled = {sources.name: apply_source_set({}, sources)}
         first = combine_sources(settled.values())
@@ -258,6 +263,15 @@ def _open_store(
     if config.published:
         store = PublishedStore(store, read_entries(loader, config.published, PUBLISH_FLAG_FILE))
     return directory, reader, with_settings_of(store, config.mesh_files, clock.now)
+
+
+def _find_misplaced(scope: ProxyAttributes, documents: Sequence[Document]) -> Sequence[Misplaced]:
+    """The protections that are meant for this gateway, and do not select it."""
+    if not any(document.kind in PROTECTION_KINDS for document in documents):
+        return ()
+    from meshd.analysis.protections.placement import find_misplaced
+
+    return [found for found in find_misplaced(documents, documents, (scope,)) if found.namespaces is None]
 
 
 def _read_first(store: Store, clock: ReadingClock) -> SourceSet:

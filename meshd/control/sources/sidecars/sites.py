@@ -88,6 +88,9 @@ class PublishedSites:
     """A service that ``meshd forget`` has removed keeps no host."""
     hold: Hold | None = None
     """That of the store."""
+    hold_sources: list[Callable[[Iterable[float]], Hold | None]] = attrs.field(factory=list, init=False)
+    """They get the times of the hosts that are about to get their first route, and may know a hold before the store."""
+    _served: set[str] = attrs.field(factory=set, init=False)
     findings: tuple[Finding, ...] = attrs.field(default=(), init=False)
     """The errors about the hosts that are held back."""
     _owners: dict[str, _Label] = attrs.field(factory=dict, init=False)
@@ -126,17 +129,23 @@ class PublishedSites:
         return self._entries
 
     def _without_held(self, labels: list[_Label]) -> list[_Label]:
-        """Leave out the hosts and paths that no project had before a protection became unreadable."""
-        self.findings = ()
-        if self.hold is None:
-            return labels
-        known = {claim.location for claim in self.claims if claim.first_used_at < self.hold.since}
-        message = f"this new route is held back, because {self.hold.cause}"
+        """Leave out the hosts and paths that no project had before a protection became unreadable or misplaced."""
+        starting = {label.location for label in labels if label.port} - self._served
+        claimed_at = [claim.first_used_at for claim in self.claims if claim.location in starting]
+        holds = (*(find_hold(claimed_at) for find_hold in self.hold_sources), self.hold)
+        causes: dict[str, str] = {}
+        for hold in filter(None, holds):
+            known = self._served.union(claim.location for claim in self.claims if claim.first_used_at < hold.since)
+            for label in labels:
+                if label.location not in known and (hold.namespaces is None or label.namespace in hold.namespaces):
+                    causes[label.location] = f"this new route is held back, because {hold.cause}"
         self.findings = tuple(
             Finding(HELD_BACK, Level.ERROR, message, location, Origin(HOST_LABEL_FILE))
-            for location in sorted({label.location for label in labels} - known)
+            for location, message in sorted(causes.items())
         )
-        return [label for label in labels if label.location in known]
+        labels = [label for label in labels if label.location not in causes]
+        self._served = {label.location for label in labels if label.port or label.location in self._served}
+        return labels
 
     def _find_www_hosts(self, labels: Iterable[_Label]) -> set[str]:
         """The hosts that get a redirect. One instance can ask for it, and an owner keeps it during a restart."""
