@@ -43,7 +43,7 @@ class StoreChange:
         # If the mark stays, the next start takes etcd for the previous store.
         with suppress(OSError):
             files.remove(self.etcd_mark)
-        self.memory.is_frozen = False
+        self.memory.unfreeze()
 
 
 class _Proxy(NamedTuple):

@@ -33,7 +33,7 @@ from meshd.config.yaml.namespaces import PREFIX, namespace_below
 from meshd.control.sources.files import FileSource, make_watcher
 from meshd.control.sources.kubernetes.conversion import mark_unknown_content
 from meshd.control.sources.kubernetes.events import PodEvents
-from meshd.control.sources.last_valid import LastValidResourceStore, ReaderRecord
+from meshd.control.sources.last_valid import LastValidResourceStore
 from meshd.control.sources.previous_store import ETCD_PREFIX, UNNAMED_ETCD, PreviousStore, is_compared, previous_roots
 from meshd.control.sources.reader import FileReader
 from meshd.control.staleness.stamps import SeenVersions
@@ -166,7 +166,7 @@ def _open_etcd(settings: ControlSettings, state: Path, deps: ProcessDependencies
         raise StartError(f"--store etcd://: {error}") from error
     roots = tuple(f"{ETCD_PREFIX}{server}/{etcd.prefix.removesuffix('/')}" for server in etcd.servers)
     last_valid = LastValidResourceStore(state / "last-good")
-    last_valid.record = ReaderRecord(roots)
+    last_valid.name_store(roots)
     loader = Loader(without_certificate=settings.without_certificate, on_bug=report_resource_bug)
     store = EtcdStore(
         lambda: etcd_client(etcd, deps),
@@ -190,7 +190,7 @@ def _open_cluster(settings: ControlSettings, state: Path, deps: ProcessDependenc
     history = History(state / "history", "kubernetes", migrate=mark_unknown_content)
     last_valid = LastValidResourceStore(state / "last-good")
     memory = RecordingMemory(last_valid, str, history.keep_texts)
-    last_valid.record = ReaderRecord((CLUSTER_PREFIX,))
+    last_valid.name_store((CLUSTER_PREFIX,))
     cluster = create_store_source(settings, history, memory, deps, events)
     history.authors = cluster.source.objects.authors
     loader = Loader(without_certificate=None, on_bug=report_resource_bug)
@@ -214,7 +214,7 @@ def _find_change(
     previous = previous_roots(record, versions, roots, etcd_prefix=_read_prefix(mark))
     if not previous:
         return None
-    memory.is_frozen = True
+    memory.freeze()
     if previous == UNNAMED_ETCD:
         # The recorded resources are those of a store before that etcd.
         return StoreChange(PreviousStore(previous, roots, (), ()), memory, mark)

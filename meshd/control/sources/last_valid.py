@@ -140,6 +140,18 @@ class LastValidResourceStore:
         self._problem = ""
         """Why the index or the record is unreadable."""
 
+    def freeze(self) -> None:
+        """Keep the previous store on the disk, until ``unfreeze``."""
+        self.is_frozen = True
+
+    def unfreeze(self) -> None:
+        """Let the present store replace the previous one."""
+        self.is_frozen = False
+
+    def name_store(self, roots: tuple[str, ...]) -> None:
+        """Begin the record of a store that is no directory."""
+        self.record = ReaderRecord(roots)
+
     def recall(self) -> tuple[Versions, ReaderRecord]:
         """The resources that were in force before the start, and the record. Call it before ``keep``."""
         if self._saved is None or self._problem:

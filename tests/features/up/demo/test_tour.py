@@ -15,7 +15,6 @@ from meshd.features.up.demo.page import Hop, ProductPage, render
 from meshd.features.up.demo.plan import PORTS_NEEDED, Plan, Workload, environment, make_plan
 from meshd.features.up.demo.tour import Page, Tour, run_feature_checks
 from meshd.net.address import Address
-from meshd.protocol.messages.proxy import write
 from meshd.protocol.messages.rollouts import RolloutRow, RolloutsResponse
 
 CALLER = "spiffe://cluster.local/ns/default/sa/somebody"
@@ -94,9 +93,9 @@ class Play:
     async def plain_text(self, workload: Workload) -> str:
         return self.plain_text_answer
 
-    async def get(self, address: Address, path: str) -> tuple[int, str]:
+    async def read_console(self, kind: type, name: str) -> RolloutsResponse:
         row = RolloutRow("details", "default", "details", self.verdict, f"v2: {self.verdict}")
-        return 200, write(RolloutsResponse((row,) if "details-rollout" in self._active() else ())).decode()
+        return RolloutsResponse((row,) if "details-rollout" in self._active() else ())
 
     async def get_as(self, caller: Workload, authority: str, path: str) -> tuple[int, str]:
         if caller.service == "productpage":
