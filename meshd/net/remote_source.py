@@ -1,4 +1,4 @@
-"""The address from which a sidecar connects to an application on loopback, for a caller of another machine.
+"""The address from which a proxy connects to an application on loopback, for a caller of another machine.
 
 Servers such as Redis and PostgreSQL let loopback addresses in without a password, and some of them trust all of
 127.0.0.0/8. So such a connection comes from an address that the machine has in its network.
@@ -68,6 +68,6 @@ def bind_remote_source(sock: socket.socket, source: RemoteSource, destination: s
             return
     message = (
         f"a caller from another machine must not come from {destination}, and this machine has no other address for it: "
-        f"let the application listen at another address, or set --upstream-source {destination} if it requires a password"
+        f"let the application listen at another address, or give its sidecar --upstream-source {destination} if it requires a password"
     )
     raise OSError(errno.EADDRNOTAVAIL, message)

@@ -14,6 +14,7 @@ from meshd.config.model.mesh import Mesh
 from meshd.errors import ConnectionLost
 from meshd.net import linux
 from meshd.net.address import Address
+from meshd.net.memory import MemoryNetwork
 from meshd.net.network import open_socket_network
 from meshd.net.remote_source import RemoteSource, find_sources
 from meshd.protocol.snapshot.cluster import Peer
@@ -21,7 +22,7 @@ from meshd.protocol.snapshot.instances import instance_server_name
 from meshd.proxy.addresses import Binding, Bindings
 from meshd.proxy.upstream.inbound import with_source_address, with_tcp_sources
 from tests.support.builders.documents import documents
-from tests.support.builders.resources import resource
+from tests.support.builders.resources import resource, static_service
 from tests.support.builders.tls import IdentityHolder, proxy_tls
 from tests.support.mesh.engine import RunningProxy
 from tests.support.mesh.proxies import GATEWAY
@@ -94,6 +95,18 @@ async def test_a_gateway_on_the_same_machine_does_not_make_its_clients_local(nur
     for client, source in [(SERVER.host, LOOPBACK), (OTHER_MACHINE, SERVER.host)] * 2:
         connection = await machines.network.machine(client).connect(Address(SERVER.host, 7000))
         assert await machines.find_source(TCP, connection) == source
+
+
+async def test_a_gateway_does_not_make_its_clients_local_for_a_server_without_a_sidecar(nursery, autojump_clock):
+    network = MemoryNetwork()
+    machine = network.machine(SERVER.host)
+    server = machine.listen(Address(LOOPBACK, 6379))
+    gateway = await RunningProxy.start(nursery, network=machine)
+    text = static_service("web.test", number=6379, protocol="TCP") + TCP_SITE
+    gateway.apply(compile_snapshot(Mesh.of(documents(text)), GATEWAY))
+    for client, source in [(SERVER.host, LOOPBACK), (OTHER_MACHINE, SERVER.host)]:
+        await network.machine(client).connect(Address(SERVER.host, 7000))
+        assert (await server.accept()).peer.host == source
 
 
 async def test_a_call_through_an_east_west_gateway_is_not_local(nursery, autojump_clock):

@@ -215,9 +215,11 @@ def _show_rejected_parts(response: WaitResponse) -> bool:
     from meshd.protocol.messages.operator import CONTROL_PLANE
 
     for part in response.rejected:
-        # A finding of the control plane has the name of its resource.
-        problem = part.problem if part.proxy == CONTROL_PLANE else f"{part.resource}: {part.problem}"
-        text = printable(f"{part.proxy} {part.status}: {problem}")
+        if part.proxy == CONTROL_PLANE:
+            # A finding has the name of its resource, and says what is in force.
+            text = printable(part.problem)
+        else:
+            text = printable(f"{part.proxy} {part.status}: {part.resource}: {part.problem}")
         if part.fails_wait:
             print(text, flush=True)
         else:

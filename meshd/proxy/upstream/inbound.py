@@ -94,11 +94,11 @@ def with_source_address(snapshot: Snapshot, source: str) -> Snapshot:
 
 
 def needs_remote_source(cluster: Cluster) -> bool:
-    """Whether the sidecar chooses the source for TCP callers of other machines.
+    """Whether the proxy chooses the source for TCP callers of other machines.
 
     With the PROXY protocol, the application trusts loopback as its proxy, and gets the caller's address from it.
     """
-    return cluster.inbound and not cluster.source_address and not cluster.proxy_protocol
+    return not cluster.source_address and not cluster.proxy_protocol
 
 
 def with_tcp_sources(snapshot: Snapshot, find_source: Callable[[str], str]) -> Snapshot:

@@ -20,7 +20,8 @@ from __future__ import annotations
 from meshd.net.address import is_ip_literal
 from meshd.net.http.headers import RequestHead
 from meshd.net.proxy_protocol import render
-from meshd.net.remote_source import RemoteSource
+from meshd.net.remote_source import RemoteSource, leads_to_loopback
+from meshd.protocol.snapshot.cluster import Cluster
 from meshd.protocol.snapshot.matching import host_of
 from meshd.proxy.upstream.cluster import Upstream
 from meshd.proxy.upstream.endpoint import Host, HostView
@@ -42,10 +43,16 @@ def tcp_view(upstream: Upstream, host: Host, client: ConnectionInfo) -> Host:
     if version := upstream.cluster.proxy_protocol:
         host = HostView(host, _client_key(client), _proxy_protocol_header(version, client), "")
     host = caller_view(upstream, host, client, pooled=False)
-    if client.is_remote and not host.source and needs_remote_source(upstream.cluster):
+    cluster = upstream.cluster
+    if client.is_remote and not host.source and needs_remote_source(cluster) and _is_local_server(cluster, host):
         host = HostView(host, "", b"", "")
         host.source = RemoteSource.of(client.local.host)
     return host
+
+
+def _is_local_server(cluster: Cluster, host: Host) -> bool:
+    """Whether the host may trust loopback. A sidecar does not: it learns from the handshake that a caller is remote."""
+    return cluster.inbound or (leads_to_loopback(host.address.host) and not cluster.uses_mesh_mtls(host.endpoint))
 
 
 def _proxy_protocol_header(version: str, client: ConnectionInfo) -> bytes:
