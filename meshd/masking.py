@@ -104,6 +104,7 @@ def compared_header(attribute: object) -> str:
 PATH_WORDS: Final = (
     "token", "secret", "password", "key", "session", "reset", "verify", "verification", "confirm", "confirmation",
     "activate", "invite", "invitation", "shared?", "hook", "unsubscribe", "magic.?link", "/s",
+    "verify.?email", "confirm.?email",
 )  # fmt: skip
 """After a segment that ends with one of these, hexadecimal text is a token. Elsewhere it is a hash or an ID."""
 ASSET_ENDINGS: Final = ("m?js", "css", "map", "wasm", "woff2?", "[ot]tf", "png", "jpe?g", "gif", "svg", "webp", "avif")

@@ -418,3 +418,10 @@ def test_each_kind_that_can_protect_has_an_example() -> None:
     )
     covered = {(each.manifest({})["apiVersion"].rpartition("/")[0], each.kind) for each in EXAMPLES.values()}
     assert protecting - covered == WITHOUT_EXAMPLE
+
+
+@pytest.mark.parametrize("fields", ["trafficPolicy: {loadBalancer: simple}", "subsets: [{name: simple, lables: {}}]"])
+def test_an_invalid_rule_without_tls_closes_nothing(fields: str) -> None:
+    invalid = yaml.safe_load(resource("DestinationRule", "pay", f"{{host: pay.test, {fields}}}").removesuffix("---\n"))
+    assert is_invalid(invalid)
+    assert in_force(invalid)[0] == ()

@@ -233,7 +233,9 @@ class GapCheck:
                 continue
             if not self._is_protected(proxy, twin, twin.sample_host):
                 name = "any other host" if twin.host == "*" else twin.host
-                yield _open_way(f"{proxy} has the same routes for {name}; add it to the scope, or remove it there")
+                yield _open_way(
+                    f"{proxy} has the same routes for {name}; add it to the scope, or remove it there", twin
+                )
 
     def _other_gateway(self, proxy: KnownProxy, other: KnownProxy, covered: Iterable[Entrance]) -> Iterator[Problem]:
         compiled = self._coverage.compile(other)
@@ -243,7 +245,7 @@ class GapCheck:
             for twin in compiled.at_host(entrance.sample_host):
                 is_same = (twin.port, twin.clusters) == (entrance.port, entrance.clusters)
                 if is_same and not self._is_protected(proxy, twin, entrance.sample_host):
-                    yield _open_way(f"{other} in {other.scope.namespace} also serves {twin}; select it too")
+                    yield _open_way(f"{other} in {other.scope.namespace} also serves {twin}; select it too", twin)
 
     def _is_protected(self, proxy: KnownProxy, entrance: Entrance, host: str) -> bool:
         """Whether this resource is in force for a host, or another one does there what this one does at ``proxy``."""
@@ -288,8 +290,10 @@ def _nowhere(cause: str, missing: MissingTarget | None = None) -> Problem:
     return COVERS_NO_TRAFFIC.problem(_SPEC, f"this policy is in force nowhere: {cause}", missing=missing)
 
 
-def _open_way(way: str) -> Problem:
-    return UNPROTECTED_WAY.problem(_SPEC, f"requests can bypass this policy: {way}")
+def _open_way(way: str, entrance: Entrance | None = None) -> Problem:
+    problem = UNPROTECTED_WAY.problem(_SPEC, f"requests can bypass this policy: {way}")
+    routes = entrance.virtual_host.routes if entrance and entrance.virtual_host else ()
+    return attrs.evolve(problem, opened_by=tuple(dict.fromkeys(route.origin.resource for route in routes)))
 
 
 def _needs_http(proxy: KnownProxy, entrance: Entrance) -> Problem:

@@ -14,6 +14,8 @@ from contextlib import suppress
 from itertools import chain, product
 from typing import Final
 
+import attrs
+
 from meshd.analysis.analyzers.meshd.protections import REWRITE_BYPASSES, REWRITE_ENDS_EXEMPTION
 from meshd.analysis.protections.coverage import Coverage
 from meshd.analysis.protections.effects import ANY_LABEL, Effect, sample_request
@@ -83,7 +85,7 @@ def _path_problems(coverage: Coverage, site: Site, resource: str, effects: Seque
             if rewritten.rewritten_by:
                 url = site.host.replace(ANY_LABEL, "*") + trace.paths[0]
                 message = f"{rewritten}, so {url} reaches the protected page: also protect {received}"
-                yield REWRITE_BYPASSES.problem(_SPEC, message)
+                yield attrs.evolve(REWRITE_BYPASSES.problem(_SPEC, message), opened_by=(rewritten.rewritten_by,))
 
 
 def _has_replacement(coverage: Coverage, trace: Trace, resource: str, effects: Sequence[Effect]) -> bool:

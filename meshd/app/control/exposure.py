@@ -15,10 +15,13 @@ from meshd.analysis.analyzers.suppression import without_suppressed_findings
 from meshd.analysis.explain.config import MeshConfiguration
 from meshd.analysis.protections.coverage import CompiledProxies, Coverage
 from meshd.analysis.protections.exposure import admits_anybody, gateway_only_ports, protected_endpoints
+from meshd.config.compiler.policies.authn import peer_authentications_for
 from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import Finding
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import GATEWAY, ProxyAttributes
+from meshd.config.model.replacement import selects_labels
+from meshd.config.model.resource import selector_labels
 from meshd.config.yaml.document import Document
 from meshd.control.publisher import Publisher
 from meshd.control.registry.proxies import Nodes
@@ -90,15 +93,26 @@ async def exposure_findings(
     findings = []
     for (resource, cause), listed in sorted(places.items()):
         if document := protections.get(resource):
-            message = f"requests can bypass this policy at {first_names(sorted(set(listed)))}: {cause}"
-            findings.append(Finding(UNPROTECTED_WAY.code, Level.ERROR, message, resource, document.origin))
+            names = sorted({f"port {port} of {node.full_name}" for node, port in listed})
+            message = f"requests can bypass this policy at {first_names(names)}: {cause}"
+            finding = Finding(UNPROTECTED_WAY.code, Level.ERROR, message, resource, document.origin)
+            if cause == _PLAINTEXT and isinstance(mesh := publisher.mesh, Mesh):
+                deciding = (name for node, _ in listed for name in _peer_authentications(mesh, node.scope))
+                finding = attrs.evolve(finding, opened_by=tuple(dict.fromkeys(deciding)))
+            findings.append(finding)
     return without_suppressed_findings(findings, protections.values())
+
+
+def _peer_authentications(mesh: Mesh, scope: ProxyAttributes) -> Iterator[str]:
+    for policy in peer_authentications_for(mesh.peer_authentications, scope.namespace, mesh.root_namespace):
+        if selects_labels(selector_labels(policy.resource).items(), dict(scope.labels)):
+            yield str(policy)
 
 
 def _open_places(
     publisher: Publisher[Any, ProxyAttributes], node: Node, protected: Iterable[_Protected]
-) -> Iterator[tuple[tuple[str, str], str]]:
-    """Each protection that a sidecar leaves open, with the cause, and the place."""
+) -> Iterator[tuple[tuple[str, str], tuple[Node, int]]]:
+    """Each protection that a sidecar leaves open, with the cause, and the port."""
     registration = node.workload.registration
     if registration.ports or not registration.inbound_port:
         return
@@ -108,9 +122,9 @@ def _open_places(
         if registration.app_port and port != registration.inbound_port:
             continue
         if is_reachable and admits_anybody(_halves(publisher, node), registration.app_port or port, path):
-            yield (name, _PLAINTEXT), f"port {port} of {node.full_name}"
+            yield (name, _PLAINTEXT), (node, port)
         if node.has_open_application:
-            yield (name, _OPEN_APPLICATION), f"port {registration.app_port} of {node.full_name}"
+            yield (name, _OPEN_APPLICATION), (node, registration.app_port)
 
 
 def _halves(publisher: Publisher[Any, ProxyAttributes], node: Node) -> tuple[Snapshot, ...]:

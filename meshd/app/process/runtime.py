@@ -17,6 +17,7 @@ import socket
 import time
 from collections.abc import AsyncIterator, Callable, Collection
 from contextlib import asynccontextmanager
+from functools import partial
 from typing import TYPE_CHECKING, Protocol
 
 import attrs
@@ -160,8 +161,8 @@ class Program(Protocol):
         ...
 
 
-def run(program: Program, logging_settings: Logging) -> None:
-    """Run a program as this process.
+def run(program: Program, logging_settings: Logging, *, forwards: bool = True) -> None:
+    """Run a program as this process. ``forwards``: see ``SharedResources``.
 
     Raises:
         StartError: it cannot start as configured, or cannot continue.
@@ -173,7 +174,7 @@ def run(program: Program, logging_settings: Logging) -> None:
     open_files.raise_limit()
     freeze_loaded_objects()
     try:
-        trio.run(_main, program, clock=make_clock())
+        trio.run(partial(_main, forwards=forwards), program, clock=make_clock())
     except BaseExceptionGroup as group:
         if group.split(KeyboardInterrupt)[1] is None:
             # Ctrl-C before the signal handlers exist.
@@ -218,9 +219,9 @@ def expected_error(group: BaseExceptionGroup[BaseException]) -> MeshdError | Non
     return next((error for error in errors if isinstance(error, StartError)), errors[0])
 
 
-async def _main(program: Program) -> None:
+async def _main(program: Program, *, forwards: bool = True) -> None:
     stop, streams = trio.Event(), RedirectedStreams.of_process()
-    async with open_dependencies(forwards=True) as deps, trio.open_nursery() as process_nursery:
+    async with open_dependencies(forwards=forwards) as deps, trio.open_nursery() as process_nursery:
 
         async def run() -> None:
             # A program may also end by itself (`/quitquitquit`).

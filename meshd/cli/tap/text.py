@@ -78,7 +78,8 @@ def _called_host(proxy: str, record: Record) -> str:
     authority: str = record["authority"]
     if not _LOCAL_PORT.fullmatch(authority):
         return authority
-    if bind := _BIND_LISTENER.fullmatch(record["listener"]):
+    # The records that come through the control plane have no listener.
+    if bind := _BIND_LISTENER.fullmatch(record.get("listener", "")):
         return f"{bind[1]}:{bind[2]}".removesuffix(":80")
     is_from_mesh = record["direction"] == "inbound" and (record["principal"] or record["caller"])
     return proxy.rpartition("/")[2] if is_from_mesh else authority

@@ -10,7 +10,7 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
-from meshd.config.documents.repair import UNREADABLE, as_meant, field_types, texts_in
+from meshd.config.documents.repair import UNREADABLE, as_meant, field_types
 from meshd.config.kinds.gateway_api.gateway import BackendTLSPolicy
 from meshd.config.kinds.networking.destination_rule import DestinationRule
 from meshd.config.kinds.networking.entries import ServiceEntry
@@ -26,7 +26,8 @@ from meshd.config.yaml.document import Path
 Spec = Mapping[str, Any]
 
 _PRIVATE: Final = (".",)
-_TLS_MODES: Final = frozenset({"SIMPLE", "MUTUAL", "ISTIO_MUTUAL"})
+_TLS_MODE: Final = re.compile(r"(?i)'mode': \[?'(?:simple|mutual|istio_mutual)'")
+"""Finds it in the ``repr`` of plain data, at any depth."""
 _TLS_PROTOCOLS: Final = frozenset({"HTTPS", "TLS"})
 _TARGET_GROUPS: Final = {"Service": CORE, "ServiceEntry": NETWORKING}
 _URL_PARTS: Final = re.compile(r"^[a-z]+://|:[0-9]+(?:/.*)?$|/$")
@@ -36,7 +37,7 @@ _CLOSED_POLICY: Final = {"tls": {"mode": "SIMPLE", "sni": NOBODY, "subjectAltNam
 def rule_substitutes(spec: Spec, _paths: set[Path]) -> Iterator[Spec]:
     """For a DestinationRule that may ask for TLS: a rule with which no call reaches its host."""
     meant = as_meant(spec, DestinationRule)
-    has_tls_mode = any(text.upper() in _TLS_MODES for text in texts_in(dict(spec)))
+    has_tls_mode = _TLS_MODE.search(repr(spec))
     if not meant.get("host") or not (has_tls_mode or any(map(_asks_for_tls, _policies(meant)))):
         return
     closed = {"host": _host(meant["host"]), "trafficPolicy": _CLOSED_POLICY}

@@ -76,6 +76,8 @@ class Problem:
     at_value: bool = False
     missing: MissingTarget | None = None
     summary: str = ""
+    opened_by: tuple[str, ...] = ()
+    """For a way around a protection: the other resources that create it."""
 
     @property
     def text(self) -> str:

@@ -50,6 +50,8 @@ class Finding:
     missing: MissingTarget | None = attrs.field(default=None, kw_only=True)
     summary: str = attrs.field(default="", converter=printable, kw_only=True, eq=False)
     """As in ``Problem``."""
+    opened_by: tuple[str, ...] = attrs.field(default=(), kw_only=True, eq=False)
+    """As in ``Problem``."""
 
     @property
     def sort_key(self) -> tuple[Any, ...]:
@@ -92,6 +94,7 @@ def problem_finding(problem: Problem, document: Document) -> Finding:
         format_path(problem.path),
         missing=problem.missing,
         summary=mask_quotes(problem.summary, secrets),
+        opened_by=problem.opened_by,
     )
 
 

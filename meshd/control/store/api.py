@@ -319,7 +319,7 @@ class ChangeApi:
         missing = await self.rollout.missing_parts(own)
         if needs_store and (problem := self.rollout.facts.store_problem()):
             missing += (MissingPart(CONTROL_PLANE, (), f"it does not follow its store: {problem}", CHECK_HINT),)
-        protection_errors = await self._protection_errors(own) if response.done else []
+        protection_errors = await self._protection_errors() if response.done else []
         if protection_errors is None:
             missing += (MissingPart(CONTROL_PLANE, (), "it has not analyzed the protections yet", CHECK_HINT),)
         errors = list(dict.fromkeys((*self.changer.deps.errors(), *(protection_errors or ()))))
@@ -328,11 +328,11 @@ class ChangeApi:
         rejected = [
             RejectedPart(CONTROL_PLANE, error.resource or error.origin.file, str(error), fails_wait=True)
             for error in errors
-            if not own or error.resource in own
+            if judged_among((error.resource, *error.opened_by), own)
         ]
         rejected += (*self.rollout.rejected_parts(own), *response.rejected)
         rejected.sort(key=lambda part: not part.fails_wait)
-        others = [str(error) for error in errors if own and error.resource not in own]
+        others = [str(error) for error in errors if not judged_among((error.resource, *error.opened_by), own)]
         return attrs.evolve(
             response,
             errors=tuple(others[:MAX_LISTED_ERRORS]),
@@ -340,17 +340,16 @@ class ChangeApi:
             missing=missing,
         )
 
-    async def _protection_errors(self, own: Collection[str]) -> list[Finding] | None:
+    async def _protection_errors(self) -> list[Finding] | None:
         """Return why valid protections do not protect, such as a bypass; None if the analysis has not finished."""
         documents = self.changer.deps.documents()
-        protections = judged_among((str(each.key) for each in documents if each.kind in PROTECTION_KINDS), own)
+        protections = {str(each.key) for each in documents if each.kind in PROTECTION_KINDS}
         if not protections:
             return []
         with trio.move_on_after(ANALYSIS_TIMEOUT), suppress(Refusal):
             errors = (finding for finding in await self.rollout.facts.findings() if finding.level is Level.ERROR)
-            names = set(protections)
             # ``rejected_parts`` has the reports of proxies.
-            return [error for error in errors if error.resource in names and error.code != UNFULFILLED]
+            return [error for error in errors if error.resource in protections and error.code != UNFULFILLED]
         return None
 
     async def _change_response(self, done: ChangeResult, options: ChangeOptions) -> ChangeResponse:

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from datetime import timedelta, timezone
 
+import attrs
 import pytest
 
 from meshd.cli.tap.text import TABLE_HEADER, connection_reason, record_line, request_details, sort_hops
 from meshd.net.http.headers import ResponseHead
+from meshd.protocol.messages.recorder import FoundRequest
 from meshd.telemetry.calls.hops import Hop
 from tests.support.builders.exchanges import finished, opaque, recorded, refused
 
@@ -34,6 +36,13 @@ def test_no_line_is_too_long_and_none_commands_the_terminal(width: int) -> None:
     record = recorded(exchange)
     lines = [record_line("p\x1b", record, width), *request_details([Hop("sidecar default/p\x1b", record)], width)]
     assert all(each.isprintable() and len(each) <= width for each in lines)
+
+
+def test_a_record_from_the_control_plane_has_fewer_fields() -> None:
+    exchange = refused()
+    exchange.request.authority = b"127.0.0.1:8000"
+    record = {name: value for name, value in recorded(exchange).items() if name in attrs.fields_dict(FoundRequest)}
+    assert "GET 127.0.0.1:8000/" in record_line("gateway", record, 0)
 
 
 def test_a_refused_connection_has_its_reason_in_the_next_line() -> None:

@@ -19,6 +19,7 @@ from meshd.protocol.messages.proxy import read
 from meshd.protocol.messages.reports import MAX_PROBLEMS, ReportedProblem
 from meshd.testing.processes import CONTROL_HOST
 from tests.support.builders.resources import app_policy, http_gateway, resource
+from tests.support.builders.scopes import HASH
 from tests.support.builders.tokens import Signer
 from tests.support.mesh.shop import open_shop
 
@@ -246,6 +247,19 @@ async def test_a_protection_with_an_error_of_the_analysis_is_not_in_force(mesh, 
     assert not await succeeds(shop)
     assert not await succeeds(shop, text=deny("reviews"))
     assert await succeeds(shop, text=deny("productpage"))
+
+
+async def test_a_bypass_fails_the_route_that_opens_it_and_warns_others(mesh, open_shop):
+    shop = await open_shop(mesh)
+    mesh.gateway()
+    scope = "selector: {matchLabels: {istio: ingressgateway}}, to: [{operation: {hosts: [a.test]}}]"
+    login = resource("Password", "login", f"{{{scope}, users: ['ann:{HASH}']}}", namespace="istio-system")
+    await shop.apply(http_gateway("public") + login + deny("reviews") + route("a.test", "public"))
+    assert await succeeds(shop, "VirtualService default/r")
+    await shop.apply(route("a.test, b.test", "public"))
+    assert not await succeeds(shop, "VirtualService default/r")
+    assert await succeeds(shop, text=deny("reviews"))
+    assert "MD0262" in (await wait(shop, text=deny("reviews"))).errors[0]
 
 
 async def test_a_store_that_is_gone_is_not_in_force(mesh, open_shop):

@@ -48,6 +48,7 @@ PATHS = (
     "/reset-password/hush3f9a1c7e5b2d8f4a6c0e",
     "/reset/MQ/c7x2-hush4e1b9d3f7a5c2e8b6d/",
     "/resize/https%3A%2F%2Fshop.test%2Fa%3Fsig%3Dhushsigned",
+    "/verify-email/hush5b2d8f4a6c0e3f9a1c7e",
 )
 PUBLIC_PATHS = (
     "/orders/123e4567-e89b-12d3-a456-426614174000/items/1234567890123456",

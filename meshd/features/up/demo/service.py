@@ -132,7 +132,8 @@ def main() -> None:
     parser.add_argument("--listen", type=Address.parse, required=True)
     parser.add_argument("--mesh", type=Address.parse, required=True)
     flags = parser.parse_args()
-    run(Service(flags.name, flags.version, flags.listen, flags.mesh), Logging())
+    # A sidecar serves its application, but no other proxy.
+    run(Service(flags.name, flags.version, flags.listen, flags.mesh), Logging(), forwards=False)
 
 
 if __name__ == "__main__":
