@@ -70,7 +70,7 @@ def test_a_published_port_does_not_bypass_a_password(engine):
 def test_a_policy_in_a_misspelt_namespace_is_an_error(engine):
     spec = "{selector: {matchLabels: {app: web}}, action: DENY, rules: [{}]}"
     apply(engine, resource("AuthorizationPolicy", "closed", spec, namespace="myapp"))
-    engine.until(f"{MESHD} check >check.txt || cat check.txt", "MD0068")
+    engine.until(f"{MESHD} check >check.txt || cat check.txt", "the configuration has 1 error\n.*myapp/closed")
     engine.until(f"{MESHD} wait --timeout 5 >wait.txt 2>&1 || cat wait.txt", "MD0068")
 
 
@@ -93,7 +93,7 @@ def test_no_log_of_a_container_has_a_secret(engine):
     engine.run("\n".join(f"{SITE}{shlex.quote(target)}" for target in targets))
     logs = "for id in $(docker ps --all --quiet); do docker logs $id 2>&1; done"
     outputs = [engine.until(logs, "(?s)/last-request.*/last-request")]
-    for command in ("tap --mesh --since 5m -o json", "graph -o json", "propose"):
+    for command in ("tap --mesh --since 5m -o json", "graph -o json", "propose policies"):
         outputs.append(engine.until(f"{MESHD} {command} 2>&1", "web"))
     assert re.search(r"/cart;jsessionid=\*\*\*", outputs[0])
     assert MARKER.findall("".join(outputs)) == []

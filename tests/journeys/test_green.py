@@ -198,8 +198,8 @@ async def test_a_filter_with_previous_code_is_recognized_in_other_words(
     await mesh.settled()
     file.unlink()
     await mesh.sleep(30)
-    (failure,) = mesh.control.components.api.operator_handlers.changes.rollout.failed_filters()
-    assert (failure.is_outdated, "other words" in failure.text) == (True, True)
+    (failure,) = mesh.control.components.api.operator_handlers.changes.rollout.rejected_parts(())
+    assert (failure.fails_wait, "other words" in failure.problem) == (True, True)
 
 
 def test_files_may_leave_a_certificate_to_acme() -> None:

@@ -90,17 +90,22 @@ async def exposure_findings(
         return ()
     resources = {resource for resource, _ in places}
     protections = {str(document.key): document for document in documents if str(document.key) in resources}
-    findings = []
-    for (resource, cause), listed in sorted(places.items()):
-        if document := protections.get(resource):
-            names = sorted({f"port {port} of {node.full_name}" for node, port in listed})
-            message = f"requests can bypass this policy at {first_names(names)}: {cause}"
-            finding = Finding(UNPROTECTED_WAY.code, Level.ERROR, message, resource, document.origin)
-            if cause == _PLAINTEXT and isinstance(mesh := publisher.mesh, Mesh):
-                deciding = (name for node, _ in listed for name in _peer_authentications(mesh, node.scope))
-                finding = attrs.evolve(finding, opened_by=tuple(dict.fromkeys(deciding)))
-            findings.append(finding)
+    findings = [
+        _bypass_finding(protections[resource], cause, listed, publisher.mesh)
+        for (resource, cause), listed in sorted(places.items())
+        if resource in protections
+    ]
     return without_suppressed_findings(findings, protections.values())
+
+
+def _bypass_finding(protection: Document, cause: str, ports: Sequence[tuple[Node, int]], mesh: Mesh | None) -> Finding:
+    names = sorted({f"port {port} of {node.full_name}" for node, port in ports})
+    message = f"requests can bypass this policy at {first_names(names)}: {cause}"
+    finding = Finding(UNPROTECTED_WAY.code, Level.ERROR, message, str(protection.key), protection.origin)
+    if cause != _PLAINTEXT or mesh is None:
+        return finding
+    deciding = (name for node, _ in ports for name in _peer_authentications(mesh, node.scope))
+    return attrs.evolve(finding, opened_by=tuple(dict.fromkeys(deciding)))
 
 
 def _peer_authentications(mesh: Mesh, scope: ProxyAttributes) -> Iterator[str]:

@@ -48,7 +48,12 @@ UNANSWERED_PREFIXES = ("REST update for ", "REST config: initial fetch timeout f
 Envoy repeats these requests, and they fail when it ends. A certificate that does not exist yet gets no answer, and the
 supervisor itself reports missing certificates.
 """
-UNSTABLE_APIS = ("Http1ProtocolOptions.allow_custom_methods", "v3.CustomResponse", "v3.LocalResponsePolicy")
+UNSTABLE_APIS = (
+    "Http1ProtocolOptions.allow_custom_methods",
+    "v3.CustomResponse",
+    "v3.LocalResponsePolicy",
+    "filters.network.ext_proc.v3.",
+)
 """The translation uses these. Envoy warns about them at each change, and users cannot act on that."""
 LEVELS = {
     "trace": logging.DEBUG,

@@ -13,6 +13,7 @@ machines, which reach only a port that a flag has opened for them.
 
 from __future__ import annotations
 
+import pwd
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -140,8 +141,6 @@ def _is_own_address(host: str) -> bool:
 
 def _find_name(user: int) -> str:
     """This may block, for example with LDAP."""
-    import pwd
-
     try:
         return pwd.getpwuid(user).pw_name
     except KeyError:

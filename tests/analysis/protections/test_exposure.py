@@ -136,6 +136,8 @@ async def test_the_error_ends_with_strict(mesh):
     assert await details() == []
     await mesh.apply(PERMISSIVE)
     assert await details() == [("Password istio-system/a", "requests can bypass this policy at port 15006")]
+    (opened_by,) = (each.opened_by for each in await mesh.control.program.pipeline.current_findings() if each.opened_by)
+    assert [name.partition(" ")[0] for name in opened_by] == ["PeerAuthentication"]
     await mesh.apply(STRICT)
     assert await details() == []
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import ssl
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
@@ -123,7 +124,8 @@ def _mesh(home: Path, chain: Chain, target: int) -> Iterator[int]:
     bound = free_port()
     roles = {
         "server": ("--upstream", f":{target}", "--protocol", "http2" if last == "2" else "http"),
-        "client": ("--bind", f"server:{target}={LOOPBACK}:{bound}"),
+        # The gateway is the client of this port.
+        "client": ("--bind", f"server:{target}={LOOPBACK}:{bound}", "--outbound-user", str(os.geteuid())),
     }
     with running_control(home, config=config) as control, ExitStack() as stack:
         for name, role in roles.items():

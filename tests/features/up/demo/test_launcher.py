@@ -186,7 +186,7 @@ def test_two_tours_at_once_see_everything_and_leave_nothing(tmp_path: Path) -> N
 
 
 def test_the_console_is_there(demo: Demo) -> None:
-    console = demo.program.wait_for(r"map +(http://127\.0\.0\.1:\d+/)\n")[1]
+    console = demo.program.wait_for(r"map +(http://127\.0\.0\.1:\d+/#owner=\w+)\n")[1]
     assert b"<title>meshd</title>" in urllib.request.urlopen(console, timeout=PATIENCE).read()
 
 
