@@ -41,6 +41,12 @@ def test_bans_the_visitor_and_not_the_address_that_it_names(tmp_path_factory, wa
         return re.sub("/etc/meshd/lists|/var/lib/meshd", str(home), text).replace("sudo -u meshd ", "")
 
     client, banned = configure(home, local), home / "attackers.txt"
+
+    def is_unbanned():
+        """The requests that were sent before the gateway knew the ban may have queued another one."""
+        output_of([*client, "unban", VISITOR])
+        return banned.read_text() == "# fail2ban\n"
+
     output_of(local(re.search(r"```sh example\n(.*?)```", read_page(PAGE), re.DOTALL)[1]), shell=True)
     guess = Request(f"/{OFFICE}", (("x-forwarded-for", OFFICE), ("user-agent", OFFICE)))
     with application(text="wrong password", status=401) as app:
@@ -57,9 +63,8 @@ def test_bans_the_visitor_and_not_the_address_that_it_names(tmp_path_factory, wa
                 until(lambda: send(port, guess, "app") != "wrong password")
                 assert send(port, Request("/", source=OFFICE), "app") == "wrong password"
                 output_of([*client, "set", "meshd", "maxretry", "1000"])
-                output_of([*client, "unban", VISITOR])
-                assert banned.read_text() == "# fail2ban\n"
+                until(is_unbanned)
                 if waits:
-                    until(lambda: send(port, guess, "app") == "wrong password")
+                    until(lambda: is_unbanned() and send(port, guess, "app") == "wrong password")
             finally:
                 server.terminate()
