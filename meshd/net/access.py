@@ -27,11 +27,13 @@ from typing import Final, Protocol
 import attrs
 import trio
 
+from meshd.disk.files import user_name
 from meshd.net import linux
 from meshd.net.abc import Connection
 from meshd.net.address import Address, is_local_client, is_loopback, is_private_address
 from meshd.net.log_limit import LogLimit
 from meshd.net.namespace import open_socket
+from meshd.net.socket_owners import SocketOwner, find_owner
 
 log = logging.getLogger(__name__)
 
@@ -79,17 +81,14 @@ class TrustedUsers:
 
     user: int
     group: int
-    find_owner: Callable[[Address, Address], int | None] = linux.find_owner
-    """Gets the addresses of a client and its server."""
     find_groups: Callable[[int], Iterable[int]] = find_groups
     sees_all_users: bool = True
     """False in a user namespace, as with systemd's ``PrivateUsers=``."""
     _lookups: trio.CapacityLimiter = attrs.field(factory=lambda: trio.CapacityLimiter(1), init=False)
     """Other users must not be able to occupy the threads that resolve names."""
 
-    async def check(self, connection: Connection) -> Distrust | None:
-        """Why the client is not trusted; None if it is."""
-        owner = self.find_owner(connection.peer, connection.local)
+    async def check(self, owner: int | None) -> Distrust | None:
+        """Why the user of a connection is not trusted; None if it is."""
         if owner is None:
             return Distrust("this connection comes from another machine, or the system does not tell its user")
         if owner == OVERFLOW_USER and not self.sees_all_users:
@@ -102,11 +101,8 @@ class TrustedUsers:
         if self.group in self.find_groups(owner):
             return None
         import grp
-        import pwd
 
-        name, group = str(owner), str(self.group)
-        with suppress(KeyError):
-            name = pwd.getpwuid(owner).pw_name
+        name, group = user_name(owner), str(self.group)
         with suppress(KeyError):
             group = grp.getgrgid(self.group).gr_name
         reason = f"the user {name} is not in meshd's group {group}"
@@ -157,8 +153,8 @@ class PortAccess:
     admin_credential: str = attrs.field(default="", repr=False)
     log_limit: LogLimit | None = None
     owner_secret: str = attrs.field(default="", repr=False)
-    is_marked: Callable[[Address, Address], bool] = lambda _client, _server: False
-    """Whether a proxy of meshd has opened the connection from a client to a server."""
+    find_owner: Callable[[Address, Address], SocketOwner | None] = lambda _client, _server: None
+    """Gets the addresses of a client and its server."""
 
     @classmethod
     def of_process(cls, environ: Mapping[str, str], log_limit: LogLimit) -> PortAccess:
@@ -171,7 +167,7 @@ class PortAccess:
             admin_credential=environ.get(CREDENTIAL_VARIABLE, ""),
             log_limit=log_limit,
             owner_secret=os.urandom(16).hex(),
-            is_marked=linux.is_forwarded,
+            find_owner=find_owner,
         )
         is_container = environ.get(CONTAINER_VARIABLE) == "true"
         # The chart and injection set POD_IP, also for other images.
@@ -214,15 +210,15 @@ class Client:
         self._distrust: Distrust | None = None
 
     @cached_property
-    def _is_marked(self) -> bool:
-        return self._access.is_marked(self.connection.peer, self.connection.local)
+    def _owner(self) -> SocketOwner:
+        return self._access.find_owner(self.connection.peer, self.connection.local) or SocketOwner(None)
 
     @cached_property
     def _has_private_address(self) -> bool:
         return self._access.is_in_pod or is_private_address(self.connection.peer.host, self._access.own_networks())
 
     def _is_forwarded(self, headers: Headers) -> bool:
-        return any(headers.get(name) is not None for name in FORWARDING_HEADERS) or self._is_marked
+        return any(headers.get(name) is not None for name in FORWARDING_HEADERS) or self._owner.is_forwarded
 
     def is_local(self, headers: Headers) -> bool:
         """Whether the sender of a request runs on this machine."""
@@ -242,14 +238,16 @@ class Client:
         if self._is_forwarded(headers):
             return FORWARDED
         if self._access.users is not None and not self._is_checked:
-            self._distrust = await self._access.users.check(self.connection)
+            self._distrust = await self._access.users.check(self._owner.user)
             self._is_checked = True
         return self._distrust
 
     def _is_owner(self, headers: Headers) -> bool:
         """The secret may be in the output of a command, so it is of no use on another machine."""
         has_secret = _is_secret(headers.get(OWNER_HEADER.encode()), self._access.owner_secret)
-        return has_secret and is_local_client(self.connection.peer, self.connection.local) and not self._is_marked
+        return (
+            has_secret and is_local_client(self.connection.peer, self.connection.local) and not self._owner.is_forwarded
+        )
 
     def log_refusal(self, reason: str) -> None:
         """Tell the operator, who may not see the response."""

@@ -154,7 +154,7 @@ SOCKET = struct.Struct("!B3xH2x16s48x")
 """``struct inet_diag_msg``. Only its family, port and address are needed."""
 _INODE: Final = struct.Struct("=68xI")
 """The last member of the same structure."""
-_OWNER: Final = struct.Struct("=xB62xII")
+OWNER: Final = struct.Struct("=xB62xII")
 """Its state, user and inode."""
 _SOCKET_OPTIONS: Final = 22
 """The attribute ``INET_DIAG_SOCKOPT``."""
@@ -237,10 +237,14 @@ def describe_socket(source: Address, destination: Address) -> bytes:
             "!BB2xiHH16s16s4xq", family, socket.IPPROTO_TCP, -1, source.port, destination.port, *hosts, -1
         )
         kernel.send(NETLINK_HEADER.pack(NETLINK_HEADER.size + len(request), BY_FAMILY, _NLM_F_REQUEST, 1, 0) + request)
-        response = kernel.recv(4096)
-        if NETLINK_HEADER.unpack_from(response)[1] == BY_FAMILY:
-            return response[NETLINK_HEADER.size :]
+        return receive_socket(kernel)
     return b""
+
+
+def receive_socket(kernel: socket.socket) -> bytes:
+    """The ``struct inet_diag_msg`` in the response to a request for one socket; b"" if there is no such socket."""
+    response = kernel.recv(4096)
+    return response[NETLINK_HEADER.size :] if NETLINK_HEADER.unpack_from(response)[1] == BY_FAMILY else b""
 
 
 def awaits_accept(client: Address, server: Address) -> bool:
@@ -254,40 +258,17 @@ def has_connection(server: Address, client: Address) -> bool:
     """Whether a connection has arrived at a server in this network. False may mean that it is unknown."""
     message = describe_socket(server, client)
     # Without such a connection, the kernel describes the listener.
-    return len(message) >= _OWNER.size and 1 << _OWNER.unpack_from(message)[0] != LISTENING
+    return len(message) >= OWNER.size and 1 << OWNER.unpack_from(message)[0] != LISTENING
 
 
 def mark_forwarded(sock: socket.socket) -> None:
-    """Show ``find_owner`` that a socket carries the data of others.
+    """Show ``socket_owners.py`` that a socket carries the data of others.
 
     The mark is an option that needs no privileges and changes no packet, and that the kernel reports since Linux 5.10.
     """
     if IS_LINUX:
         with suppress(OSError):
             sock.setsockopt(_SOL_IP, BIND_ADDRESS_NO_PORT, 1)
-
-
-def find_owner(client: Address, server: Address) -> int | None:
-    """The user who has connected to a server of this machine; None if it is unknown, or a proxy has connected for others."""
-    message = describe_socket(client, server)
-    if len(message) < _OWNER.size:
-        return None
-    state, user, inode = _OWNER.unpack_from(message)
-    # Without such a connection, the kernel describes a listener at the client's port, even for a remote client.
-    # A socket that its process has closed has no inode, and may seem to belong to root.
-    if 1 << state == LISTENING or not inode:
-        return None
-    return None if _has_mark(message) else int(user)
-
-
-def is_forwarded(client: Address, server: Address) -> bool:
-    """Whether a proxy has connected to a server of this machine for others. False may mean that it is unknown."""
-    return _has_mark(describe_socket(client, server))
-
-
-def _has_mark(message: bytes) -> bool:
-    options = netlink_attributes(message[SOCKET.size :]).get(_SOCKET_OPTIONS, bytes(2))
-    return bool(options[1] & _NO_PORT_BIT)
 
 
 def list_listeners() -> dict[int, Address]:

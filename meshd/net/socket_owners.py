@@ -19,8 +19,6 @@ _ANY_SOCKET: Final = bytes(4) + b"\xff" * 8
 """The interface and the cookie."""
 _REQUEST_HEADER: Final = linux.NETLINK_HEADER.pack(linux.NETLINK_HEADER.size + 56, linux.BY_FAMILY, 1, 1, 0)
 """``NLM_F_REQUEST`` with a ``struct inet_diag_req_v2``."""
-_RESPONSE: Final = struct.Struct("=4xH10xxB62xII")
-"""The type of the message, and the state, the user and the inode in ``struct inet_diag_msg``."""
 _CONTROL_GROUP: Final = 21
 """The attribute ``INET_DIAG_CGROUP_ID``, since Linux 5.8."""
 _KEEPS_USERS: Final = (6, 17)
@@ -53,24 +51,23 @@ class SocketOwners:
         except OSError:
             self._kernel.close()
             raise
-        self._keeps_users = tuple(map(int, re.findall(r"\d+", os.uname().release)[:2])) >= _KEEPS_USERS
 
     def find(self, client: Address, server: Address) -> SocketOwner | None:
         """The owner of a client's socket. None if this machine has no such socket."""
         try:
             head, tail = _request_parts(client.host, server.host)
             self._kernel.send(head + _PORTS.pack(client.port, server.port) + tail)
-            response = self._kernel.recv(512)
-            kind, state, user, inode = _RESPONSE.unpack_from(response)
+            return _read_message(linux.receive_socket(self._kernel))
         except (OSError, struct.error):
             return None
-        # Without such a connection, the kernel describes a listener at the client's port.
-        if kind != linux.BY_FAMILY or 1 << state == linux.LISTENING:
-            return None
-        return _read_owner(user, response[_RESPONSE.size :], inode != 0, self._keeps_users)
 
     def close(self) -> None:
         self._kernel.close()
+
+
+def find_owner(client: Address, server: Address) -> SocketOwner | None:
+    """As ``SocketOwners.find``, for a port with few connections. None also if the kernel does not tell it."""
+    return _read_message(linux.describe_socket(client, server))
 
 
 @lru_cache(maxsize=64)
@@ -81,8 +78,19 @@ def _request_parts(client: str, server: str) -> tuple[bytes, bytes]:
     return _REQUEST_HEADER + bytes((family, socket.IPPROTO_TCP, 0, 0)) + _ALL_STATES, hosts + _ANY_SOCKET
 
 
+def _read_message(message: bytes) -> SocketOwner | None:
+    if not message:
+        return None
+    state, user, inode = linux.OWNER.unpack_from(message)
+    # Without such a connection, the kernel describes a listener at the client's port, even for a remote client.
+    if 1 << state == linux.LISTENING:
+        return None
+    return _read_owner(user, message[linux.OWNER.size :], inode != 0)
+
+
 @lru_cache(maxsize=64)
-def _read_owner(user: int, data: bytes, is_open: bool, keeps_users: bool) -> SocketOwner:  # noqa: FBT001 - keywords slow the cache
+def _read_owner(user: int, data: bytes, is_open: bool) -> SocketOwner:  # noqa: FBT001 - keywords slow the cache
+    keeps_users = tuple(map(int, re.findall(r"\d+", os.uname().release)[:2])) >= _KEEPS_USERS
     attributes = linux.netlink_attributes(data)
     is_forwarded = linux.read_forwarded_mark(attributes)
     # Once its end is acknowledged, a closed socket has only its addresses.
@@ -100,4 +108,4 @@ def find_listening_user(address: Address) -> int | None:
     message = linux.describe_socket(address, Address(address.host, 0))
     if not message:
         return None
-    return int(_RESPONSE.unpack_from(bytes(linux.NETLINK_HEADER.size) + message)[2])
+    return int(linux.OWNER.unpack_from(message)[1])

@@ -18,6 +18,7 @@ from meshd.net.access import Client, PortAccess, find_groups
 from meshd.net.address import Address
 from meshd.net.memory import MemoryNetwork
 from meshd.net.network import to_address
+from meshd.net.socket_owners import find_owner
 from meshd.protocol.snapshot.cluster import Peer
 from tests.support.system.programs import needs_linux
 
@@ -51,30 +52,29 @@ def accept(sockets, listener):
     ("bound", "called"),
     [("127.0.0.1", "127.0.0.1"), ("127.0.0.1", "::ffff:127.0.0.1"), ("::1", "::1"), ("::", "127.0.0.1")],
 )
-def test_a_connection_has_an_owner_until_its_client_closes_it(sockets, bound, called):
+def test_a_connection_has_an_owner(sockets, bound, called):
     if ":" in called:
         listen(sockets, "::1")
     listener = listen(sockets, bound)
     with socket.create_connection((called, listener.getsockname()[1])) as client:
         addresses = accept(sockets, listener)
-        assert linux.find_owner(*addresses) == os.geteuid()
+        assert find_owner(*addresses).user == os.geteuid()
         client.shutdown(socket.SHUT_WR)
-        assert linux.find_owner(*addresses) == os.geteuid()
-    assert linux.find_owner(*addresses) is None
+        assert find_owner(*addresses).user == os.geteuid()
 
 
 def test_a_remote_client_is_not_the_owner_of_a_listener_at_its_port(sockets):
     port = listen(sockets).getsockname()[1]
-    assert linux.find_owner(Address("127.0.0.1", port), Address("127.0.0.1", 15000)) is None
+    assert find_owner(Address("127.0.0.1", port), Address("127.0.0.1", 15000)) is None
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "::1"])
 @pytest.mark.parametrize("forwards", [False, True])
-async def test_a_connection_of_a_proxy_has_no_owner(sockets, host, forwards):
+async def test_a_connection_of_a_proxy_is_marked(sockets, host, forwards):
     listener = listen(sockets, host)
     async with open_dependencies(forwards=forwards) as deps:
         with closing(await deps.network.connect(to_address(listener.getsockname()))):
-            assert linux.find_owner(*accept(sockets, listener)) == (None if forwards else os.geteuid())
+            assert find_owner(*accept(sockets, listener)).is_forwarded == forwards
 
 
 async def test_a_server_marks_its_connections_and_checks_users(sockets, monkeypatch):
@@ -84,10 +84,12 @@ async def test_a_server_marks_its_connections_and_checks_users(sockets, monkeypa
 
     async def run(deps):
         with closing(await deps.network.connect(to_address(listener.getsockname()))):
-            seen.extend((linux.find_owner(*accept(sockets, listener)), deps.port_access.users.user))
+            seen.extend(
+                (deps.port_access.find_owner(*accept(sockets, listener)).is_forwarded, deps.port_access.users.user)
+            )
 
     await runtime._main(Mock(run=run))
-    assert seen == [None, os.geteuid()]
+    assert seen == [True, os.geteuid()]
 
 
 def test_envoy_sets_the_same_mark():

@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager
 from functools import partial
 from unittest.mock import Mock
 
+import attrs
 import pytest
 import trio
 
@@ -21,6 +22,7 @@ from meshd.net.address import Address
 from meshd.net.http.headers import Headers
 from meshd.net.log_limit import LogLimit
 from meshd.net.memory import MemoryNetwork
+from meshd.net.socket_owners import SocketOwner
 from meshd.net.timers import Timers
 from meshd.protocol.messages.admin import SCRAPE_QUERY
 from meshd.testing import open_mesh
@@ -37,11 +39,12 @@ HOST, PRIVATE_HOST, PUBLIC_CLIENT = "198.51.100.1", "10.0.0.1", "203.0.113.9"
 STATS = "/stats/prometheus"
 
 
-def access_of(owner, *, sees_all_users=True, **fields):
+def access_of(owner, *, sees_all_users=True, is_marked=False, **fields):
     """The rules of a machine on which all clients belong to this user."""
     groups = {MEMBER: [100, GROUP], OVERFLOW_USER: [GROUP]}
-    users = TrustedUsers(MESHD, GROUP, Mock(return_value=owner), lambda user: groups.get(user, [100]), sees_all_users)
-    return PortAccess(users, log_limit=LogLimit(Timers()), **fields)
+    users = TrustedUsers(MESHD, GROUP, lambda user: groups.get(user, [100]), sees_all_users)
+    find_owner = Mock(return_value=SocketOwner(owner, is_forwarded=is_marked))
+    return PortAccess(users, log_limit=LogLimit(Timers()), find_owner=find_owner, **fields)
 
 
 def explicit(text):
@@ -93,7 +96,7 @@ async def test_another_user_gets_only_readiness_and_metrics(sidecar, caplog):
     hint = f"sudo usermod -aG {GROUP} {OTHER}"
     assert hint in responses["/requests"].body.decode()
     assert hint in next(each.reason for each in caplog.records if each.message == "a request was refused")
-    assert access.users.find_owner.call_count == 1
+    assert access.find_owner.call_count == 1
 
 
 @pytest.mark.parametrize(("sees_all_users", "status"), [(True, 200), (False, 403)])
@@ -120,7 +123,9 @@ PROXIES = [*({"headers": [(name, b"a")]} for name in FORWARDING_HEADERS), {"is_m
 
 def through(place, *, headers=(), is_marked=False):
     """The rules of a place whose clients come through a proxy, and the headers that this adds."""
-    return PLACES[place](is_marked=lambda _client, _server: is_marked), list(headers)
+    return attrs.evolve(PLACES[place](), find_owner=lambda *_: SocketOwner(MESHD, is_forwarded=is_marked)), list(
+        headers
+    )
 
 
 @pytest.mark.parametrize("place", PLACES)
@@ -168,7 +173,7 @@ async def test_prometheus_can_have_a_sidecar(sidecar):
     ],
 )
 async def test_the_secret_of_the_owner(sidecar, known, sent, client, is_marked, status):
-    access = access_of(None, owner_secret=known, is_marked=lambda _client, _server: is_marked)
+    access = access_of(None, owner_secret=known, is_marked=is_marked)
     address = Address(HOST, 15000) if client else ADMIN
     async with sidecar(access, client, admin=explicit(":15000")) as (request, _):
         response = await request(address, "GET", "/listeners", headers=[(OWNER_HEADER.encode(), sent.encode())])
@@ -237,7 +242,7 @@ async def test_who_can_use_the_console(tmp_path, nursery, owner, is_trusted):
         response = await get(path)
         assert response.status == (200 if is_trusted else 401)
         assert is_trusted or "meshd operator add" in json.loads(response.body)["mend"]
-    assert access.users.find_owner.call_count == 1
+    assert access.find_owner.call_count == 1
     for path in ("/", "/ready", "/metrics"):
         assert (await get(path)).status == 200
     assert (await get("/debug/nodes", headers=bearer(control.operators.add("anna", Role.VIEWER)[1]))).status == 200
@@ -257,7 +262,7 @@ async def test_check_reports_a_prometheus_without_a_credential(monkeypatch, auto
     async with open_mesh() as mesh:
 
         async def get(path, user):
-            access.users.find_owner.return_value = user
+            access.find_owner.return_value = SocketOwner(user)
             return await FakeClient(mesh.network.machine(CONSOLE.host)).get(CONSOLE, path, host="localhost")
 
         for attempts, is_reported in ((1, False), (4, True), (0, False)):
@@ -276,7 +281,7 @@ async def test_a_whole_control_plane_checks_each_connection_once(monkeypatch, au
         client = FakeClient(mesh.network)
         for _ in range(2):
             assert (await client.get(CONSOLE, "/debug/nodes", host="localhost")).status == 401
-    assert access.users.find_owner.call_count == 1
+    assert access.find_owner.call_count == 1
 
 
 @pytest.mark.parametrize(("client", "metrics_status"), [("10.1.2.3", 200), (PUBLIC_CLIENT, 401)])

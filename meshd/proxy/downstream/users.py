@@ -13,7 +13,6 @@ machines, which reach only a port that a flag has opened for them.
 
 from __future__ import annotations
 
-import pwd
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -22,6 +21,7 @@ from typing import Final
 import attrs
 import trio
 
+from meshd.disk.files import user_name
 from meshd.net import linux
 from meshd.net.abc import Connection
 from meshd.net.access import OVERFLOW_USER, ROOT, TrustedUsers
@@ -89,14 +89,14 @@ class OutboundUsers:
             if is_loopback(connection.local.host) or is_local_client(connection.peer, connection.local):
                 return _unknown_user("the system does not tell the user of a connection")
             return None
-        refusal = await self._check_owner(connection, owner)
+        refusal = await self._check_owner(owner)
         if refusal is None:
             if len(self._allowed) >= MAX_ALLOWED:
                 self._allowed.clear()
             self._allowed[owner] = trio.current_time() + ALLOWED_TTL
         return refusal
 
-    async def _check_owner(self, connection: Connection, owner: SocketOwner) -> UserRefusal | None:
+    async def _check_owner(self, owner: SocketOwner) -> UserRefusal | None:
         user = owner.user
         if owner.control_group in self._find_units():
             return None
@@ -110,11 +110,10 @@ class OutboundUsers:
         if not owner.is_forwarded and user in (ROOT, self._trusted.user, self._find_application_user()):
             return None
         async with self._lookup:
-            name = await trio.to_thread.run_sync(_find_name, user, abandon_on_cancel=True)
+            name = await trio.to_thread.run_sync(user_name, user, abandon_on_cancel=True)
             if name in self.settings.named or str(user) in self.settings.named:
                 return None
-            trusted = attrs.evolve(self._trusted, find_owner=lambda _client, _server: user)
-            if not owner.is_forwarded and await trusted.check(connection) is None:
+            if not owner.is_forwarded and await self._trusted.check(user) is None:
                 return None
         client = f"a proxy of the user {name}" if owner.is_forwarded else f"the user {name}"
         return UserRefusal(client, f"{client} may not call with this sidecar's identity: {_hint(name)}")
@@ -137,14 +136,6 @@ class OutboundUsers:
 
 def _is_own_address(host: str) -> bool:
     return is_loopback(host) or any(network.startswith(f"{host}/") for network in linux.attached_networks())
-
-
-def _find_name(user: int) -> str:
-    """This may block, for example with LDAP."""
-    try:
-        return pwd.getpwuid(user).pw_name
-    except KeyError:
-        return str(user)
 
 
 def _hint(name: str) -> str:
