@@ -26,7 +26,7 @@ from meshd.app.control.backup.in_force import (
 )
 from meshd.app.control.backup.location import Location, read_location
 from meshd.app.control.backup.settings import read_permissions, read_settings
-from meshd.app.control.backup.state import open_state
+from meshd.app.control.backup.state import DirectoryState, open_state
 from meshd.app.control.preflight import LOCK_FILE, is_locked
 from meshd.app.control.store_url import ETCD_MARK, PREFIX, check_store, is_etcd
 from meshd.app.process.runtime import ProcessDependencies
@@ -36,9 +36,11 @@ from meshd.config.documents.removals import is_policy
 from meshd.config.documents.version import pause_after_move
 from meshd.config.model.discovery.endpoints import ENDPOINT_KINDS
 from meshd.config.yaml.document import CLUSTER_PREFIX
+from meshd.control.replicas.sync import read_mark
 from meshd.control.sources.files import MAX_FOLLOW_UP_DELAY
 from meshd.control.sources.last_valid import INDEX, Versions
 from meshd.errors import ConfigError, MeshdError
+from meshd.net.clients.service import ServiceError
 from meshd.text import first_names
 from meshd.units import MIB, SECONDS
 
@@ -65,7 +67,7 @@ async def create_backup(installation: Installation, deps: ProcessDependencies) -
 
     Raises:
         ConfigError: there is no state, the flags do not fit it, or the files are too large.
-        ServiceError: the server with the state does not respond.
+        ServiceError: the server with the state does not respond, and the state directory has no copy.
     """
     backup, location, root = Backup(deps.wall_clock(), __version__), installation.location, installation.root
     if root is not None:
@@ -74,12 +76,7 @@ async def create_backup(installation: Installation, deps: ProcessDependencies) -
     if location is None:
         return backup
     with installation.as_service():
-        source = open_state(location, installation.state, deps)
-        state, mesh, problems = await source.read()
-        if not state:
-            raise ConfigError(f"there is no state in {source.place}: use the same flags as the control plane")
-        missing = {f"state/{name}": problem for name, problem in problems.items()}
-        backup = attrs.evolve(backup, location=location, state=state, mesh=mesh, missing=missing)
+        backup = await _add_state(backup, location, installation.state, deps)
         try:
             check_ca(backup)
         except ConfigError as error:
@@ -87,16 +84,34 @@ async def create_backup(installation: Installation, deps: ProcessDependencies) -
         if location.key is None:
             _check_same_store(location, installation.state)
         # The record stands in for its own directory. That of `meshd up` need not even exist.
-        if location.is_directory and not _is_recorded_directory(location, state):
+        if location.is_directory and not _is_recorded_directory(location, backup.state):
             check_store(location.store)
         backup = await _add_configuration(backup, location, installation.state, deps)
-    if sum(len(data) for part in (state, backup.store, backup.settings) for data in part.values()) > MAX_BACKUP_SIZE:
+    parts = (backup.state, backup.store, backup.settings)
+    if sum(len(data) for part in parts for data in part.values()) > MAX_BACKUP_SIZE:
         raise ConfigError(f"the files are larger than {MAX_BACKUP_SIZE // MIB} MiB, the limit of a backup")
     return backup
 
 
 def _with_missing(backup: Backup, name: str, problem: str) -> Backup:
     return attrs.evolve(backup, missing={name: problem, **backup.missing})
+
+
+async def _add_state(backup: Backup, location: Location, directory: Path, deps: ProcessDependencies) -> Backup:
+    """If the server has failed for good, the copy in the directory may be the last one of the CA."""
+    source, missing = open_state(location, directory, deps), {}
+    try:
+        state, mesh, problems = await source.read()
+    except ServiceError as error:
+        if (mark := read_mark(directory)) is None:
+            raise
+        state, _, problems = await DirectoryState(directory, location).read()
+        mesh = mark.mesh
+        missing["state"] = f"{error}, so the state is the copy in {directory}, which may lack recent changes"
+    if not state:
+        raise ConfigError(f"there is no state in {source.place}: use the same flags as the control plane")
+    missing |= {f"state/{name}": problem for name, problem in problems.items()}
+    return attrs.evolve(backup, location=location, state=state, mesh=mesh, missing=missing)
 
 
 async def _add_configuration(backup: Backup, location: Location, state: Path, deps: ProcessDependencies) -> Backup:

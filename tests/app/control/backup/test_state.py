@@ -11,13 +11,14 @@ from pathlib import Path
 import pytest
 
 from meshd.app.control.backup.archive import Backup, pack, unpack
-from meshd.app.control.backup.create import Installation, create_backup, create_complete_backup
+from meshd.app.control.backup.create import Installation, create_backup, create_complete_backup, find_greater_part
 from meshd.app.control.backup.location import Location
 from meshd.app.control.backup.restore import Restore, RestoreOptions
 from meshd.app.control.replication import open_shared_state
 from meshd.app.control.store_url import ETCD_MARK, SHARED_ETCD_MARK, etcd_client, etcd_of
 from meshd.control.kubernetes.admission.service_name import ServiceAddress
 from meshd.control.replicas.state import StateStore
+from meshd.control.replicas.sync import SyncMark
 from meshd.control.state.files import source_file
 from meshd.control.store.changes import ConfigurationHistory
 from meshd.control.store.etcd import MAX_VALUE_SIZE, pack_head
@@ -119,6 +120,24 @@ async def test_the_configuration_in_etcd(autojump_clock, etcd, in_etcd):
         backup = await create_backup(in_etcd, DEPS)
         assert error in backup.missing["store"]
         assert STATE.items() <= backup.state.items()
+
+
+async def test_the_copy_in_the_directory_stands_in_for_a_server_that_is_down(autojump_clock, monkeypatch, in_etcd):
+    await restore(in_etcd, store={"a.yaml": b"# a"})
+    complete = await create_backup(in_etcd, DEPS)
+
+    async def fail(*_):
+        raise ServiceError("the server", "does not respond")
+
+    monkeypatch.setattr(StateStore, "read_change_log", fail)
+    with pytest.raises(ServiceError):
+        await create_backup(in_etcd, DEPS)
+    (in_etcd.state / "bans").mkdir()
+    (in_etcd.state / "bans/stolen.json").write_bytes(b"{}")
+    SyncMark("id", 1, "step").write(in_etcd.state)
+    backup = unpack(pack(await create_backup(in_etcd, DEPS)))
+    assert (backup.state["bans/stolen.json"], backup.mesh) == (b"{}", "id")
+    assert "may lack recent changes" in find_greater_part(complete, backup)
 
 
 @pytest.fixture
