@@ -14,6 +14,7 @@ from meshd.config.documents.installation import SETTINGS_KEY
 from meshd.config.documents.merge import apply_source_set, combine_sources
 from meshd.config.documents.removals import is_policy
 from meshd.config.documents.source import Entry, SourceSet
+from meshd.config.kinds.mesh.config import MeshConfig
 from meshd.config.kinds.mesh.installation import INSTALLATION
 from meshd.config.kinds.registry import EXTENSIONS, MESHD, SECURITY
 from meshd.config.kinds.security import DRY_RUN
@@ -31,10 +32,21 @@ UNNAMED_ETCD: Final = ("etcd",)
 _SELECTING_GROUPS: Final = frozenset({SECURITY, EXTENSIONS, MESHD})
 _SELECTING_KINDS: Final = frozenset({"Sidecar", "EnvoyFilter"})
 """These select workloads of their namespace. Any proxy may run the other policies, such as a DestinationRule."""
+_RESTRICTING_SETTINGS: Final = (
+    "defaultDestinationRuleExportTo",
+    "defaultServiceExportTo",
+    "defaultVirtualServiceExportTo",
+    "meshMTLS",
+    "outboundTrafficPolicy",
+    "pathNormalization",
+    "rootNamespace",
+    "tlsDefaults",
+)
+"""The fields of the MeshConfig that limit traffic, or decide where and how the policies apply."""
 
 
 def is_compared(key: Key) -> bool:
-    """Whether a change of the store needs the previous version of a resource. The settings name the root namespace."""
+    """Whether a change of the store needs the previous version of a resource."""
     return is_policy(key) or key == SETTINGS_KEY or (key.group, key.kind) == INSTALLATION
 
 
@@ -103,8 +115,9 @@ class PreviousStore:
     def find_dropped(self, present: SourceSet) -> list[DroppedPolicy]:
         """The policies that the present store does not put in force with the same content."""
         before, after = _in_force(SourceSet(present.name, self.entries)), _in_force(present)
-        root_namespaces = {_root_namespace(before), _root_namespace(after)}
-        dropped = list(self._compare(before, after, root_namespaces))
+        old, new = _settings_in(before), _settings_in(after)
+        root_namespaces = {each.rootNamespace or SETTINGS_KEY.namespace for each in (old, new)}
+        dropped = [*self._compare(before, after, root_namespaces), *_compare_settings(old, new)]
         # An empty directory is the beginning of a new project. An empty server is one that has not been filled yet.
         is_new_project = _is_directory(self.roots) and _is_directory(self.present_roots)
         if not dropped and not is_new_project and after.keys() <= {SETTINGS_KEY}:
@@ -130,9 +143,15 @@ def _in_force(sources: SourceSet) -> dict[Key, Document]:
     return {document.key: document for document in combine_sources([apply_source_set({}, sources)]).documents}
 
 
-def _root_namespace(documents: Mapping[Key, Document]) -> str:
-    settings = [documents[SETTINGS_KEY]] if SETTINGS_KEY in documents else []
-    return config_of(settings).rootNamespace or SETTINGS_KEY.namespace
+def _settings_in(documents: Mapping[Key, Document]) -> MeshConfig:
+    return config_of([documents[SETTINGS_KEY]] if SETTINGS_KEY in documents else [])
+
+
+def _compare_settings(old: MeshConfig, new: MeshConfig) -> Iterator[DroppedPolicy]:
+    defaults = MeshConfig()
+    for name in _RESTRICTING_SETTINGS:
+        if getattr(old, name) not in (getattr(defaults, name), getattr(new, name)):
+            yield DroppedPolicy(f"{name} of the MeshConfig")
 
 
 def _effect_of(document: Document) -> tuple[object, ...]:

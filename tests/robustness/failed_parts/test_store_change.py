@@ -129,6 +129,28 @@ async def test_a_policy_with_the_same_name_is_no_copy(autojump_clock, stores, sp
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(
+    ("name", "value", "restricts"),
+    [
+        ("outboundTrafficPolicy", "{mode: REGISTRY_ONLY}", True),
+        ("pathNormalization", "{normalization: MERGE_SLASHES}", True),
+        ("outboundTrafficPolicy", "{mode: ALLOW_ANY}", False),
+        ("accessLogEncoding", "JSON", False),
+    ],
+)
+async def test_a_setting_that_restricts_traffic_is_a_policy(autojump_clock, stores, name, value, restricts):
+    settings = (
+        "{apiVersion: v1, kind: ConfigMap, metadata: {name: istio, namespace: istio-system}, data: {mesh: '%s: %s'}}"
+    )
+    first, second = (stores.fill("directory", each, {}) for each in ("first", "second"))
+    (first / "settings.yaml").write_text(settings % (name, value))
+    await stores.begin("directory", {})
+    assert (f"{name} of the MeshConfig" in await stores.restart(second)) == restricts
+    (second / "settings.yaml").write_text(settings % (name, value))
+    assert await stores.problems() == ""
+
+
+@pytest.mark.slow
 async def test_nothing_waits_for_a_policy_that_no_proxy_runs(autojump_clock, stores):
     await stores.begin("directory", OTHER)
     assert await stores.restart(stores.fill("directory", "second", {})) == ""
