@@ -26,6 +26,7 @@ from meshd.config.yaml.document import Document
 from meshd.control.publisher import Publisher
 from meshd.control.registry.proxies import Nodes
 from meshd.control.registry.status import Node
+from meshd.control.store.waiting import any_deleted
 from meshd.grouping import grouped
 from meshd.net.address import is_loopback
 from meshd.net.owners import Contained, Owner
@@ -112,6 +113,8 @@ def _peer_authentications(mesh: Mesh, scope: ProxyAttributes) -> Iterator[str]:
     for policy in peer_authentications_for(mesh.peer_authentications, scope.namespace, mesh.root_namespace):
         if selects_labels(selector_labels(policy.resource).items(), dict(scope.labels)):
             yield str(policy)
+    for namespace in (scope.namespace, mesh.root_namespace):
+        yield any_deleted(f"PeerAuthentication {namespace}/")
 
 
 def _open_places(

@@ -35,7 +35,13 @@ from meshd.control.store.plan import (
     StoreView,
     UncertainWrite,
 )
-from meshd.control.store.waiting import MAX_LISTED_RESOURCES, MAX_LISTED_WAITING, RolloutWaiter, judged_among
+from meshd.control.store.waiting import (
+    MAX_LISTED_RESOURCES,
+    MAX_LISTED_WAITING,
+    RolloutWaiter,
+    any_deleted,
+    judged_among,
+)
 from meshd.errors import MeshdError
 from meshd.protocol.messages.operator import (
     CONTROL_PLANE,
@@ -325,14 +331,16 @@ class ChangeApi:
         errors = list(dict.fromkeys((*self.changer.deps.errors(), *(protection_errors or ()))))
         # The kept resources must not hide the errors that keep them.
         errors.sort(key=lambda error: error.code in (KEPT_WITHOUT_FILE, HELD_BACK))
+        deleted = set(own).difference(str(each.key) for each in self.changer.deps.documents()) if errors else ()
+        judged = {*own, *map(any_deleted, deleted)}
         rejected = [
             RejectedPart(CONTROL_PLANE, error.resource or error.origin.file, str(error), fails_wait=True)
             for error in errors
-            if judged_among((error.resource, *error.opened_by), own)
+            if judged_among((error.resource, *error.opened_by), judged)
         ]
         rejected += (*self.rollout.rejected_parts(own), *response.rejected)
         rejected.sort(key=lambda part: not part.fails_wait)
-        others = [str(error) for error in errors if not judged_among((error.resource, *error.opened_by), own)]
+        others = [str(error) for error in errors if not judged_among((error.resource, *error.opened_by), judged)]
         return attrs.evolve(
             response,
             errors=tuple(others[:MAX_LISTED_ERRORS]),

@@ -125,6 +125,11 @@ def judged_among(names: Iterable[str], own: Collection[str]) -> tuple[str, ...]:
     return tuple(name for name in names if not own or name in own)
 
 
+def any_deleted(resource: str) -> str:
+    """Return the name in ``Finding.opened_by`` for each deleted resource with the kind and namespace of this one."""
+    return f"deleted {resource.partition('/')[0]}"
+
+
 @attrs.define(eq=False)
 class RolloutWaiter:
     """Finds out which proxies do not run the resources ``own``. If these are none, it judges the whole store."""

@@ -137,7 +137,7 @@ async def test_the_error_ends_with_strict(mesh):
     await mesh.apply(PERMISSIVE)
     assert await details() == [("Password istio-system/a", "requests can bypass this policy at port 15006")]
     (opened_by,) = (each.opened_by for each in await mesh.control.program.pipeline.current_findings() if each.opened_by)
-    assert [name.partition(" ")[0] for name in opened_by] == ["PeerAuthentication"]
+    assert [name.partition(" ")[0] for name in opened_by] == ["PeerAuthentication", "deleted", "deleted"]
     await mesh.apply(STRICT)
     assert await details() == []
 

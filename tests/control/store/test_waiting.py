@@ -27,6 +27,9 @@ __all__ = ["open_shop"]
 
 pytestmark = pytest.mark.slow
 
+SCOPE = "selector: {matchLabels: {istio: ingressgateway}}, to: [{operation: {hosts: [a.test]}}]"
+LOGIN = resource("Password", "login", f"{{{SCOPE}, users: ['ann:{HASH}']}}", namespace="istio-system")
+
 
 def deny(app):
     return app_policy("AuthorizationPolicy", app, "action: DENY", "rules: [{to: [{operation: {methods: [PUT]}}]}]")
@@ -252,14 +255,23 @@ async def test_a_protection_with_an_error_of_the_analysis_is_not_in_force(mesh, 
 async def test_a_bypass_fails_the_route_that_opens_it_and_warns_others(mesh, open_shop):
     shop = await open_shop(mesh)
     mesh.gateway()
-    scope = "selector: {matchLabels: {istio: ingressgateway}}, to: [{operation: {hosts: [a.test]}}]"
-    login = resource("Password", "login", f"{{{scope}, users: ['ann:{HASH}']}}", namespace="istio-system")
-    await shop.apply(http_gateway("public") + login + deny("reviews") + route("a.test", "public"))
+    await shop.apply(http_gateway("public") + LOGIN + deny("reviews") + route("a.test", "public"))
     assert await succeeds(shop, "VirtualService default/r")
     await shop.apply(route("a.test, b.test", "public"))
     assert not await succeeds(shop, "VirtualService default/r")
     assert await succeeds(shop, text=deny("reviews"))
     assert "MD0262" in (await wait(shop, text=deny("reviews"))).errors[0]
+
+
+async def test_a_bypass_fails_the_deletion_of_a_strict_policy(mesh, open_shop):
+    shop = await open_shop(mesh)
+    mesh.gateway()
+    await mesh.service("shop")
+    permissive = resource("PeerAuthentication", "all", "{mtls: {mode: PERMISSIVE}}", namespace="istio-system")
+    site = "{hosts: [a.test], gateways: [public], http: [{route: [{destination: {host: shop, port: {number: 80}}}]}]}"
+    await shop.apply(http_gateway("public") + resource("VirtualService", "site", site) + LOGIN + permissive, force=True)
+    assert not await succeeds(shop, "PeerAuthentication default/strict")
+    assert await succeeds(shop, "PeerAuthentication other/strict")
 
 
 async def test_a_store_that_is_gone_is_not_in_force(mesh, open_shop):
