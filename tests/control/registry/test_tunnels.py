@@ -176,7 +176,7 @@ async def test_other_proxies_keep_their_snapshots(nodes):
     assert snapshot(nodes, caller).version == before.version
 
 
-async def test_an_instance_is_ready_only_while_its_tunnel_works(nodes):
+async def test_an_instance_is_ready_only_while_its_tunnel_works(nodes, autojump_clock):
     inventory = inventory_of(nodes, CallReports(), trio.current_time)
 
     def state():
@@ -217,7 +217,7 @@ async def test_one_identity_cannot_take_all_tunnels(nodes, monkeypatch):
     register(nodes, "n8", "other", **AT_HOME)
 
 
-async def test_two_homes_with_the_same_hostname_are_reported(nodes):
+async def test_two_homes_with_the_same_hostname_are_reported(nodes, autojump_clock):
     for number in range(int(MAX_OVERLAP_TIME) + 4):
         nodes.register(node_key(), workload(**AT_HOME), DOMAIN, 7.0, connection=f"192.0.2.{number % 2}:4000")
         await trio.sleep(1)

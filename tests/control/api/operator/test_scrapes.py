@@ -56,7 +56,7 @@ async def test_a_page_may_be_larger_than_other_messages(proxy, nursery):
     assert (await proxy.client.ask("POST", "/v1/page-results", unasked, meshd_node="one")).status == 413
 
 
-async def test_a_path_is_valid_only_for_its_proxy(proxy):
+async def test_a_path_is_valid_only_for_its_proxy(proxy, autojump_clock):
     path = await proxy.register()
     for other in (path[:-1], path.rpartition("/")[0], path.replace("one.", "two."), f"{path}%ff"):
         assert (await ask_operators(proxy.control, other))[0] == 403

@@ -209,7 +209,7 @@ async def test_a_new_template_is_released_under_its_own_name(cluster, autojump_c
 
 @pytest.mark.parametrize(("digest", "restart_of", "percent"), [("1", ("a",), 50), ("2", ("a",), 10), ("1", (), 10)])
 async def test_a_restart_is_held_and_is_short_only_with_the_same_template_and_image(
-    cluster, digest, restart_of, percent
+    cluster, autojump_clock, digest, restart_of, percent
 ):
     cluster.rollouts.set_intents(KEY, [Intent("shop", ("", "b"), 1, restart_of=restart_of)], {})
     await cluster.run()
@@ -218,7 +218,7 @@ async def test_a_restart_is_held_and_is_short_only_with_the_same_template_and_im
     assert (row.canary, row.percent, cluster.is_withheld("b")) == ("1.0-b", percent, True)
 
 
-async def test_the_restart_of_one_deployment_takes_no_requests_from_the_other_zones(cluster):
+async def test_the_restart_of_one_deployment_takes_no_requests_from_the_other_zones(cluster, autojump_clock):
     cluster.add("w", "1.0", owner="west")
     intents = [Intent("shop", ("", "b"), 1, restart_of=("a",)), Intent("west", ("", "w"), 1)]
     cluster.rollouts.set_intents(KEY, intents, {})
@@ -229,7 +229,7 @@ async def test_the_restart_of_one_deployment_takes_no_requests_from_the_other_zo
     assert ({build.version for build in row.builds}, row.stable, row.inactive) == ({"1.0-b"}, "1.0-b", ())
 
 
-async def test_a_stable_version_without_a_running_pod_is_failing(cluster):
+async def test_a_stable_version_without_a_running_pod_is_failing(cluster, autojump_clock):
     assert not (await cluster.run()).failing
     cluster.add("a", "1.0", ready=False, waiting={"reason": "CrashLoopBackOff"})
     assert "no ready pod: CrashLoopBackOff" in (await cluster.run()).failing
