@@ -60,7 +60,7 @@ PARTS = {
     "config.kinds": KINDS,
     "config.yaml": KINDS,
     # The loader imports these kinds, so they do not import the compiler.
-    "config.extensions": f"{KINDS} config.validation config.model {PROTOCOL} policy",
+    "config.extensions": f"{KINDS} config.validation config.model {PROTOCOL} policy net.http",
     "config.model": f"{MODEL} {LANGUAGES} certs.acme.snapshot net.http net.protobuf",
     "config.validation": f"{MODEL} {LANGUAGES} certs.local.names net.http",
     "config.documents": f"{MODEL} certs.local.names",
@@ -72,7 +72,7 @@ PARTS = {
     "capture.docker": f"{PROTOCOL} capture config.documents config.model net net.http",
     "proxy": f"{EXCHANGE} policy telemetry certs net.protobuf",
     "proxy.health": "protocol.snapshot net net.http net.grpc net.protobuf net.clients",
-    "envoy": "protocol.snapshot policy telemetry telemetry.cel certs net.protobuf net.clients",
+    "envoy": "protocol.snapshot policy telemetry telemetry.cel certs net.http net.protobuf net.clients",
     "envoy.patches": "protocol.snapshot envoy net.http",
     "envoy.runtime": f"{PROTOCOL} envoy envoy.patches proxy policy request telemetry certs net net.http net.grpc net.protobuf net.clients",
     "control.kubernetes.injection": "protocol.messages config.kinds config.yaml",

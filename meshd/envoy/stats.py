@@ -17,7 +17,8 @@ from zlib import crc32
 from meshd.envoy.cel import attributes_of, missing_attribute, needs_string_functions
 from meshd.envoy.endpoints import address_text
 from meshd.envoy.formats import reply_operator
-from meshd.envoy.values import Json, extension, status_filter
+from meshd.envoy.values import Json, extension, regex_matcher, status_filter
+from meshd.net.http.headers import GRPC_PATTERN
 from meshd.protocol.snapshot.cluster import Endpoint, EndpointGroup
 from meshd.protocol.snapshot.differences import Difference, ReportDifference
 from meshd.protocol.snapshot.matches import Direction
@@ -111,7 +112,7 @@ def request_loggers(direction: Direction, expressions: Mapping[str, str]) -> lis
 
 
 def _is_grpc(*, invert: bool) -> Json:
-    header = {"name": "content-type", "string_match": {"prefix": "application/grpc"}}
+    header = {"name": "content-type", "string_match": regex_matcher(GRPC_PATTERN, ignore_case=False)}
     return {"header_filter": {"header": header | {"invert_match": invert, "treat_missing_header_as_empty": True}}}
 
 

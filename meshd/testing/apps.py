@@ -28,7 +28,7 @@ from meshd.net.abc import Connection, Listener, Network
 from meshd.net.address import Address
 from meshd.net.grpc.wire import Code, FrameDecoder, frame
 from meshd.net.http.abc import ServerStream
-from meshd.net.http.headers import Headers, ResponseHead
+from meshd.net.http.headers import Headers, ResponseHead, is_grpc
 from meshd.net.http.server import serve_connection
 from meshd.net.timers import Timers
 from meshd.testing.responses import Answer, Fields, FieldView, headers_of
@@ -310,10 +310,10 @@ def authorizer(decide: Callable[[Received], bool | int]) -> Action:
     """
 
     async def act(stream: ServerStream, received: Received) -> None:
-        is_grpc = (received.headers.get("content-type") or "").startswith("application/grpc")
-        decision = decide(_checked_request(received) if is_grpc else received)
+        uses_grpc = is_grpc(stream.request.headers.get(b"content-type"))
+        decision = decide(_checked_request(received) if uses_grpc else received)
         status = (200 if decision else DENIED) if isinstance(decision, bool) else decision
-        answer = _grpc_response(status) if is_grpc else respond(status, b"")
+        answer = _grpc_response(status) if uses_grpc else respond(status, b"")
         await answer.act(stream, received)
 
     return Action(act)

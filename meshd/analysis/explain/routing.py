@@ -31,7 +31,7 @@ from meshd.errors import ProtocolError
 from meshd.features import load_part
 from meshd.net.abc import TlsInfo
 from meshd.net.address import Address
-from meshd.net.http.headers import Headers, RequestHead, ResponseHead
+from meshd.net.http.headers import Headers, RequestHead, ResponseHead, is_grpc
 from meshd.net.http.paths import normalizer
 from meshd.policy.chain import build_connection_filters, build_filters, registrations_in_order
 from meshd.policy.context import FilterContext, filter_step
@@ -439,8 +439,7 @@ def _create_exchange(call: Call, info: ConnectionInfo, manager: HttpManager) -> 
     )
     exchange = Exchange(info, head, 0.0)
     exchange.downstream_peer = call.caller
-    content = headers.get(b"content-type") or b""
-    exchange.grpc = call.method == "POST" and content.startswith(b"application/grpc")
+    exchange.grpc = call.method == "POST" and is_grpc(headers.get(b"content-type"))
     tls = None
     if info.tls:
         peer = call.peer if call.tls is Tls.MTLS else ""

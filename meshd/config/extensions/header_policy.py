@@ -23,6 +23,7 @@ from meshd.config.validation import fields
 from meshd.config.validation.matches import check_headers, check_http_match
 from meshd.config.validation.virtual_service import check_no_claims, check_redirect_target, check_rewrite
 from meshd.config.yaml.document import Document, Path
+from meshd.net.http.headers import is_grpc_or_web
 from meshd.protocol.snapshot import filters
 from meshd.protocol.snapshot.matches import RouteMatch
 
@@ -176,7 +177,7 @@ def _check_compression(compression: Compression, path: Path) -> Iterator[Problem
     for name_path, name in with_paths(compression.contentTypes, *path, "contentTypes"):
         if not CONTENT_TYPE.fullmatch(name):
             yield error(name_path, f'"{name}" is not a content type such as application/wasm or text/*')
-        elif name.lower().startswith("application/grpc"):
+        elif is_grpc_or_web(name.lower().encode()):
             yield error(name_path, "proxies do not compress gRPC: its messages have their own compression")
 
 

@@ -43,6 +43,7 @@ from meshd.envoy.values import (
     typed,
 )
 from meshd.errors import ConfigError
+from meshd.net.http.headers import GRPC_CONTENT_TYPE
 from meshd.policy.https_redirect import redirects_to_https
 from meshd.protocol.snapshot.claims import claim_path
 from meshd.protocol.snapshot.cluster import Hashing
@@ -114,7 +115,8 @@ def _split_by_fault(route: Route) -> Iterator[Route]:
     if tuple(for_http) == route.filters:
         yield route
         return
-    yield add_header_condition(route, "content-type", StringMatch(MatchKind.PREFIX, "application/grpc"))
+    # Envoy selects the route before it converts gRPC-Web, so the condition is ``is_grpc_or_web``.
+    yield add_header_condition(route, "content-type", StringMatch(MatchKind.PREFIX, GRPC_CONTENT_TYPE.decode()))
     yield attrs.evolve(route, filters=tuple(for_http))
 
 

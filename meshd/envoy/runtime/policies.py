@@ -6,7 +6,6 @@ continue. They find their counts in the state of the supervisor's engine, so the
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
 from typing import Final, cast
@@ -25,7 +24,7 @@ from meshd.net.grpc.calls import ServerCall
 from meshd.net.grpc.wire import MAX_MESSAGE_SIZE, CallFailed, Code
 from meshd.net.http.abc import ServerStream
 from meshd.net.http.body import EMPTY_BODY
-from meshd.net.http.headers import Headers, RequestHead, ResponseHead
+from meshd.net.http.headers import Headers, RequestHead, ResponseHead, is_grpc
 from meshd.policy.chain import build_connection_filters, build_filters
 from meshd.policy.limits.filter import ENVOY_NAME as LIMITS_NAMESPACE
 from meshd.protocol.snapshot.differences import Difference
@@ -62,7 +61,6 @@ _PROCESS: Final = messages.PROCESS_METHOD.encode()
 METHODS: Final = frozenset((_PROCESS, messages.CHECK_METHOD.encode()))
 _POLICIES_HEADER: Final = POLICIES_HEADER.encode()
 _ROUTE_HEADER: Final = ROUTE_HEADER.encode()
-_GRPC: Final = re.compile(rb"application/grpc($|[+;])")
 _UNKNOWN_CALLER: Final = Reply(
     503,
     b"UNAVAILABLE",
@@ -323,7 +321,7 @@ class PolicyServer:
         exchange = ProxyExchange(connection, stream, self._runtime, config, chain.manager)
         exchange.remote_host = client.remote_host
         exchange.request_id = head.headers.get(b"x-request-id") or b""
-        exchange.grpc = head.method == b"POST" and _GRPC.match(head.headers.get(b"content-type") or b"") is not None
+        exchange.grpc = head.method == b"POST" and is_grpc(head.headers.get(b"content-type"))
         # The exchange has no entry, because Envoy itself adds the headers of the route to a reply.
         exchange.route = self._find_route(call)
         return exchange

@@ -23,7 +23,7 @@ from meshd.net.grpc.wire import (
 )
 from meshd.net.http.abc import Body, ClientStream, ServerStream
 from meshd.net.http.handler import log_bug
-from meshd.net.http.headers import Headers, RequestHead, ResponseHead, read_grpc_timeout
+from meshd.net.http.headers import GRPC_CONTENT_TYPE, Headers, RequestHead, ResponseHead, is_grpc, read_grpc_timeout
 from meshd.net.http.limits import HttpLimits
 from meshd.net.timers import Timers
 
@@ -54,7 +54,6 @@ class MessageReader:
         return message
 
 
-CONTENT_TYPE = b"application/grpc"
 USER_AGENT = b"meshd-grpc"
 
 
@@ -82,7 +81,7 @@ class ClientCall:
         agent: bytes = USER_AGENT,
         max_size: int = MAX_MESSAGE_SIZE,
     ) -> None:
-        grpc_headers = ((b"content-type", CONTENT_TYPE), (b"te", b"trailers"), (b"user-agent", agent))
+        grpc_headers = ((b"content-type", GRPC_CONTENT_TYPE), (b"te", b"trailers"), (b"user-agent", agent))
         headers = Headers.of((*grpc_headers, *metadata))
         self._request = RequestHead(b"POST", method.encode("ascii"), authority.encode("ascii", "replace"), headers)
         self._stream = stream
@@ -121,7 +120,7 @@ class ClientCall:
             self._messages = MessageReader(stream.body, self._max_size)
         head = self._head
         assert self._messages is not None
-        if head.status == 200 and (head.headers.get(b"content-type") or b"").startswith(CONTENT_TYPE):
+        if head.status == 200 and is_grpc(head.headers.get(b"content-type")):
             message = await self._messages.receive()
             if message is not None:
                 return message
@@ -199,7 +198,7 @@ class ServerCall:
             await self._stream.send(frame(message))
         else:
             self._has_responded = True
-            head = ResponseHead(200, Headers.of(((b"content-type", CONTENT_TYPE),)), length=None)
+            head = ResponseHead(200, Headers.of(((b"content-type", GRPC_CONTENT_TYPE),)), length=None)
             await self._stream.respond(head, frame(message), end=False)
 
     async def end(self, code: Code, message: str = "") -> None:
@@ -208,7 +207,7 @@ class ServerCall:
         if self._has_responded:
             await self._stream.send_trailers(Headers.of(fields))
         else:
-            headers = Headers.of(((b"content-type", CONTENT_TYPE), *fields))
+            headers = Headers.of(((b"content-type", GRPC_CONTENT_TYPE), *fields))
             await self._stream.respond(ResponseHead(200, headers, length=None), end=True)
 
 
@@ -242,7 +241,7 @@ class GrpcServer:
     async def handle(self, stream: ServerStream) -> None:
         """Serve one request."""
         request = stream.request
-        if request.method != b"POST" or not (request.headers.get(b"content-type") or b"").startswith(CONTENT_TYPE):
+        if request.method != b"POST" or not is_grpc(request.headers.get(b"content-type")):
             text = b"this is a gRPC service\n"
             await stream.respond(ResponseHead(415, Headers(), length=len(text)), text, end=True)
             return

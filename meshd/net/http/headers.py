@@ -444,6 +444,26 @@ def write_grpc_timeout(headers: Headers, milliseconds: int) -> None:
         headers.put(GRPC_TIMEOUT, b"grpc-timeout: %dS" % min(milliseconds // 1000, _MAX_TIMEOUT_VALUE))
 
 
+GRPC_CONTENT_TYPE: Final = b"application/grpc"
+GRPC_PATTERN: Final = "application/grpc([+;].*)?"
+"""``is_grpc`` as a regular expression, for Envoy."""
+
+
+def is_grpc(content_type: bytes | None) -> bool:
+    """Whether a message is gRPC, whose status is in trailers or in a head without a body.
+
+    As in Envoy, gRPC-Web is ordinary HTTP until its filter has converted it. As in grpc-go, parameters may follow.
+    """
+    if content_type is None or not content_type.startswith(GRPC_CONTENT_TYPE):
+        return False
+    return content_type[16:17] in (b"", b"+", b";")
+
+
+def is_grpc_or_web(content_type: bytes | None) -> bool:
+    """Whether a body consists of gRPC's messages, which have their own lengths and compression. gRPC-Web's does."""
+    return content_type is not None and content_type.startswith(GRPC_CONTENT_TYPE)
+
+
 def read_grpc_status(headers: Headers | None) -> int | None:
     """The status of a call. None when it is missing or not a number."""
     value = None if headers is None else headers.get(b"grpc-status")

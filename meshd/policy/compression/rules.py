@@ -14,7 +14,7 @@ import re
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Final
 
-from meshd.net.http.headers import Headers, NameGroups, RequestHead, ResponseHead
+from meshd.net.http.headers import Headers, NameGroups, RequestHead, ResponseHead, is_grpc_or_web
 from meshd.net.http.validation import list_members
 
 if TYPE_CHECKING:
@@ -85,7 +85,7 @@ def compile_content_types(types: Iterable[str]) -> Callable[[bytes], bool]:
 
     def matches(value: bytes) -> bool:
         content_type = value.partition(b";")[0].strip(b" \t").lower()
-        if content_type.startswith(b"application/grpc"):
+        if is_grpc_or_web(content_type):
             return False
         return (
             content_type in exact

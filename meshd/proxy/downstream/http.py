@@ -48,6 +48,7 @@ from meshd.net.http.headers import (
     RequestHead,
     ResponseHead,
     add_websocket_key,
+    is_grpc,
     read_grpc_status,
 )
 from meshd.net.http.relay import MIN_SPLICE_SIZE, next_receiver, relay, splice_body
@@ -93,7 +94,6 @@ if TYPE_CHECKING:
     from meshd.policy.error_pages import EarlyErrorPages
 
 
-_GRPC: Final = b"application/grpc"
 _UPGRADE_REFUSED: Final = Reply(
     403,
     b"",
@@ -325,7 +325,7 @@ class HttpConnection:
         head = exchange.request
         headers = head.headers
         if head.method == b"POST":
-            exchange.grpc = _is_grpc(headers)
+            exchange.grpc = is_grpc(headers.get(b"content-type"))
         if self.bound_service and (refusal := self._refuse_foreign_site(exchange)) is not None:
             return refusal
         received = _received_headers(head) if manager.http.records_headers else None
@@ -604,17 +604,12 @@ async def _send_internal_error(exchange: ProxyExchange) -> None:
         stream.abort(failure)
 
 
-def _is_grpc(headers: Headers) -> bool:
-    content_type = headers.get(b"content-type")
-    return content_type is not None and content_type.startswith(_GRPC) and content_type[16:17] in (b"", b"+", b";")
-
-
 def _is_grpc_stream(exchange: ProxyExchange, head: ResponseHead) -> bool:
     """Whether the client has got this head of a gRPC response, and waits for its status in trailers."""
     if not exchange.grpc or exchange.request.version != "HTTP/2" or not exchange.stream.response_started:
         return False
     # A filter may have translated the response to gRPC-Web, which has its status in the body.
-    return head.length is None and _is_grpc(head.headers)
+    return head.length is None and is_grpc(head.headers.get(b"content-type"))
 
 
 async def _end_grpc_stream(

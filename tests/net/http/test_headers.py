@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 import trio
 from hypothesis import given
@@ -13,12 +15,15 @@ from meshd.net.http.abc import ClientConnection, ServerStream
 from meshd.net.http.h1.client import H1ClientConnection
 from meshd.net.http.h2.client import connect_h2
 from meshd.net.http.headers import (
+    GRPC_PATTERN,
     MAX_CACHED_NAME_LENGTH,
     MAX_CACHED_NAMES,
     Headers,
     NameGroups,
     RequestHead,
     ResponseHead,
+    is_grpc,
+    is_grpc_or_web,
     read_grpc_status,
 )
 from meshd.net.timers import Timers
@@ -236,3 +241,21 @@ def test_take_removes_the_headers_that_sort_finds() -> None:
         headers = Headers(b"a: 1\r\nc: 2\r\nA:\r\nb1:\r\na: 3\r\n")
         assert headers.copy().sort(groups) == headers.take(groups) == {1: b"1,3", 2: b""}
         assert list(headers.items()) == [(b"c", b"2")]
+
+
+@pytest.mark.parametrize(
+    ("content_type", "grpc", "grpc_or_web"),
+    [
+        (b"application/grpc", True, True),
+        (b"application/grpc+proto", True, True),
+        (b"application/grpc;charset=utf-8", True, True),
+        (b"application/grpc-web", False, True),
+        (b"application/grpc-web-text+proto", False, True),
+        (b"application/json", False, False),
+        (None, False, False),
+    ],
+)
+def test_grpc_web_has_the_messages_of_grpc_but_not_its_status(content_type, grpc, grpc_or_web):
+    assert is_grpc(content_type) is grpc
+    assert bool(re.fullmatch(GRPC_PATTERN.encode(), content_type or b"")) is grpc
+    assert is_grpc_or_web(content_type) is grpc_or_web

@@ -17,7 +17,16 @@ from __future__ import annotations
 from typing import Final
 
 from meshd.errors import ProtocolError
-from meshd.net.http.headers import ACCEPT, KEY, WEBSOCKET, Headers, RequestHead, ResponseHead, websocket_accept
+from meshd.net.http.headers import (
+    ACCEPT,
+    KEY,
+    WEBSOCKET,
+    Headers,
+    RequestHead,
+    ResponseHead,
+    is_grpc_or_web,
+    websocket_accept,
+)
 from meshd.net.http.limits import HttpLimits
 from meshd.net.http.validation import (
     HOP_BY_HOP,
@@ -425,7 +434,7 @@ def write_request(head: RequestHead) -> Headers:
     length, has_length = head.length, head.has_length
     if has_length is None:
         has_length = method in (b"POST", b"PUT", b"PATCH")
-    if length or (length == 0 and has_length and not head.upgrade and not _is_grpc(headers)):
+    if length or (length == 0 and has_length and not head.upgrade and not _omits_zero_length(headers)):
         header_list.put(b"content-length", b"content-length: %d" % length)
     return header_list
 
@@ -443,12 +452,12 @@ def write_response(head: ResponseHead, *, bodiless: bool = False) -> Headers:
 
 def _declares_empty_body(head: ResponseHead, *, bodiless: bool) -> bool:
     has_length = not bodiless if head.has_length is None else head.has_length
-    return has_length and head.status != 204 and not _is_grpc(head.headers)
+    return has_length and head.status != 204 and not _omits_zero_length(head.headers)
 
 
-def _is_grpc(headers: Headers) -> bool:
+def _omits_zero_length(headers: Headers) -> bool:
     """Whether a message without a body must not get a length, because gRPC would pass it on as the sender's metadata."""
-    return headers.has(b"grpc-status") or (headers.get(b"content-type") or b"").startswith(b"application/grpc")
+    return headers.has(b"grpc-status") or is_grpc_or_web(headers.get(b"content-type"))
 
 
 def _header_list(lines: list[bytes], names: list[bytes], headers: Headers, secrets: tuple[bytes, ...]) -> Headers:
