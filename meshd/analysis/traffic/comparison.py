@@ -22,12 +22,11 @@ from meshd.analysis.traffic.changes import ChangedResources
 from meshd.analysis.traffic.expressions import unproven_parts
 from meshd.analysis.traffic.fields import comparing_rules, secret_names_of
 from meshd.analysis.traffic.names import calls_text, destination_name
-from meshd.analysis.traffic.narrowing import Narrowing
+from meshd.analysis.traffic.narrowing import Narrowing, group_calls
 from meshd.analysis.traffic.search import TimeLimitReached, Variant, VariantSearch
 from meshd.analysis.traffic.simulation import Callers, CallOutcome, Rule
 from meshd.analysis.traffic.values import LIST_SEPARATOR, Part, Place, token_claims
 from meshd.analysis.traffic.variants import PossibleRequest, plain_request
-from meshd.config.model.hosts import resolve
 from meshd.errors import ConfigError
 from meshd.grouping import grouped
 from meshd.masking import is_secret_name, mask_header, mask_url
@@ -157,11 +156,11 @@ def compare(
     findings = _Findings()
     total = math.inf if are_invented else sum(each.count for each in concerned)
     done = 0
-    for hosts, group in group_by_host(concerned):
+    for group in group_calls(concerned, sides):
         if is_expired():
             findings.left_out += group
             continue
-        old, new = (side.to(hosts, (each.kind for each in group)) for side in sides)
+        old, new = (side.to([each.kind for each in group]) for side in sides)
         judge = _Judge(VariantSearch(old, new, is_expired), changed, findings, total, are_invented)
         for each in group:
             progress(done := done + 1, len(concerned))
@@ -183,12 +182,6 @@ def compare(
     )
 
 
-def group_by_host(calls: Iterable[RecordedCalls]) -> list[tuple[tuple[str, str], list[RecordedCalls]]]:
-    """The calls by their hosts. Groups and calls with most requests come first."""
-    groups = grouped((_hosts_of(each), each) for each in sorted(calls, key=lambda each: -each.count))
-    return sorted(groups.items(), key=lambda group: -sum(each.count for each in group[1]))
-
-
 def calls_to_compare(
     calls: Iterable[RecordedCalls], changed: ChangedResources, before: MeshConfiguration, after: MeshConfiguration
 ) -> list[RecordedCalls]:
@@ -205,11 +198,6 @@ def calls_to_compare(
         if is_affected[key]:
             selected.append(each)
     return selected
-
-
-def _hosts_of(calls: RecordedCalls) -> tuple[str, str]:
-    kind = calls.kind
-    return kind.service, resolve(kind.host, namespace_of(kind.caller))
 
 
 @attrs.frozen(eq=False)

@@ -1,15 +1,15 @@
 """Reduces a configuration to the part that concerns calls to some hosts. Pure.
 
 The snapshots of a proxy for all services of a large mesh need seconds. A simulation needs a part for each called host,
-so indexes find its resources.
+so indexes find its resources. Clients can invent any number of hosts, so hosts with the same resources share a part.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
-from itertools import product
+from itertools import chain, product
 from typing import Final, NamedTuple, TypeVar
 from zlib import crc32
 
@@ -19,6 +19,7 @@ from meshd.analysis.explain.config import MeshConfiguration
 from meshd.analysis.explain.first_hop import is_gateway
 from meshd.analysis.explain.routing import BriefSelector
 from meshd.analysis.traffic.simulation import CallConfiguration, Callers
+from meshd.analysis.traffic.values import ANY_TEXT
 from meshd.config.kinds.fields import DEFAULT_NAMESPACE
 from meshd.config.kinds.networking.proxies import Sidecar
 from meshd.config.kinds.security import AuthorizationPolicy
@@ -30,7 +31,7 @@ from meshd.config.model.replacement import ISTIO_NAMESPACE, replaced_namespace
 from meshd.config.model.resource import NamedResource, selector_labels, target_refs
 from meshd.config.model.routing.rules import destination_hosts
 from meshd.grouping import grouped
-from meshd.protocol.messages.calls import CallKind
+from meshd.protocol.messages.calls import CallKind, RecordedCalls
 from meshd.request.exchange import namespace_of
 
 T = TypeVar("T")
@@ -44,6 +45,14 @@ class _Workload(NamedTuple):
     labels: Mapping[str, str]
 
 
+class Selection(NamedTuple):
+    """The positions of the resources that name the hosts of a call."""
+
+    routes: frozenset[int]
+    services: frozenset[int]
+    destination_rules: frozenset[int]
+
+
 @attrs.frozen(eq=False)
 class Narrowing:
     """The indexes of one configuration. Their values are positions in the fields of its mesh."""
@@ -51,21 +60,25 @@ class Narrowing:
     config: MeshConfiguration
     callers: Callers
 
-    def to(self, hosts: Iterable[str], kinds: Iterable[CallKind]) -> CallConfiguration:
-        """The part of the configuration for some kinds of calls, which go to these hosts."""
-        mesh, called = self.config.mesh, frozenset(filter(None, hosts))
-        rules = _at(mesh.virtual_services, (index for host in called for index in self._routes.overlapping(host)))
-        needed = called.union(*map(destination_hosts, rules), self._deciding_hosts)
-        services = self._services_of(needed)
+    def select(self, kind: CallKind) -> Selection:
+        """Calls with the same selection can share a part of the configuration."""
+        return self._selection(self._hosts_of(kind))
+
+    def to(self, kinds: Collection[CallKind]) -> CallConfiguration:
+        """The part of the configuration for some kinds of calls."""
+        mesh = self.config.mesh
+        called = {host for kind in kinds for host in self._hosts_of(kind)}
+        rules = _at(mesh.virtual_services, self._selection(called).routes)
+        needed = self._selection(called.union(*map(destination_hosts, rules), self._deciding_hosts))
+        services = _at(mesh.services, needed.services)
         workloads = (*self._gateways, *(each for service in services for each in self._workloads_of(service)))
         namespaces = self._namespaces(kinds, services, workloads)
-        destinations = (index for host in needed for index in self._destination_rules.overlapping(host))
         part = attrs.evolve(
             mesh,
             services=tuple(map(_with_address, services)),
             by_host={each.host: tuple(map(_with_address, mesh.by_host[each.host])) for each in services},
             virtual_services=rules,
-            destination_rules=_at(mesh.destination_rules, destinations),
+            destination_rules=_at(mesh.destination_rules, needed.destination_rules),
             authorization_policies=self._policies_of([each.labels for each in workloads], namespaces),
             sidecars=self._sidecars_in(namespaces),
         )
@@ -73,11 +86,21 @@ class Narrowing:
         narrowed.select_route = BriefSelector()
         return CallConfiguration(narrowed, self.callers)
 
-    def _services_of(self, hosts: Iterable[str]) -> tuple[Service, ...]:
-        """The services with these hosts, and those with a wildcard that overlaps with one."""
+    def _hosts_of(self, kind: CallKind) -> list[str]:
+        hosts = [kind.service]
+        # Only the proxy of a caller routes by the Host header.
+        if kind.host and kind.caller:
+            hosts.append(resolve(kind.host, namespace_of(kind.caller)))
+        # An asterisk from a client is no wildcard. As one, it would select the whole mesh.
+        return [host if host in self.config.mesh.by_host else host.replace("*", ANY_TEXT) for host in hosts if host]
+
+    def _selection(self, hosts: Collection[str]) -> Selection:
         exact, wildcards = self._services
-        found = (index for host in hosts for index in (*exact.get(host, ()), *wildcards.overlapping(host)))
-        return _at(self.config.mesh.services, found)
+        return Selection(
+            frozenset(index for host in hosts for index in self._routes.overlapping(host)),
+            frozenset(index for host in hosts for index in (*exact.get(host, ()), *wildcards.overlapping(host))),
+            frozenset(index for host in hosts for index in self._destination_rules.overlapping(host)),
+        )
 
     def _workloads_of(self, service: Service) -> Iterator[_Workload]:
         for each in self.config.workloads_of(service):
@@ -169,6 +192,17 @@ class Narrowing:
             if each.kind == "RateLimit" and (service := each.resource.service) is not None:
                 hosts.add(resolve(service.host, each.namespace))
         return hosts
+
+
+def group_calls(calls: Iterable[RecordedCalls], sides: Sequence[Narrowing]) -> list[list[RecordedCalls]]:
+    """The calls that can share a part of each configuration. Groups, callers and calls with most requests come first."""
+    busiest = sorted(calls, key=lambda each: -each.count)
+    # A configuration keeps only some snapshots, so the calls of a caller must follow each other.
+    by_caller = grouped((recorded.kind.caller, recorded) for recorded in busiest)
+    groups: dict[tuple[Selection, ...], list[RecordedCalls]] = {}
+    for recorded in chain.from_iterable(by_caller.values()):
+        groups.setdefault(tuple(side.select(recorded.kind) for side in sides), []).append(recorded)
+    return sorted(groups.values(), key=lambda group: -sum(each.count for each in group))
 
 
 def _at(members: Sequence[T], positions: Iterable[int]) -> tuple[T, ...]:

@@ -95,10 +95,9 @@ class _Rules:
     changes_requests: bool
 
     @classmethod
-    def of(cls, hop: Hop, routes: Sequence[Route], route: Route | None) -> _Rules:
-        assert hop.snapshot is not None
-        listener = find_listener(hop.snapshot, hop.view.mode, hop.call)
-        chain = select_chain(listener, connection_facts(hop.call)) if listener is not None else None
+    def of(
+        cls, listener: Listener | None, chain: FilterChain | None, routes: Sequence[Route], route: Route | None
+    ) -> _Rules:
         manager = chain.http if chain is not None else None
         filters = tuple(_active_filters(chain, route))
         choices = [route_choice(routes, filters)]
@@ -252,7 +251,7 @@ class VariantSearch:
     after: CallConfiguration
     is_expired: Callable[[], bool] = lambda: False
     _rules: dict[object, tuple[Hop, _Rules]] = attrs.field(factory=dict, init=False)
-    """The hop keeps its snapshot alive, whose ID is in the key."""
+    """The hop keeps its snapshot alive, whose parts have their IDs in the key."""
     _arrivals: dict[_Arrival, _Arrival] = attrs.field(factory=dict, init=False)
     """Equal ones share their cached properties."""
     _complete_checks: dict[object, Check] = attrs.field(factory=dict, init=False)
@@ -341,10 +340,12 @@ class VariantSearch:
     def _arrival(self, hop: Hop, request: PossibleRequest) -> _Arrival:
         call = hop.call
         routes, route = _routes_at(hop)
-        chain_key = (id(hop.snapshot), hop.view.mode, hop.decision.listener, connection_facts(call))
-        key = (*chain_key, hop.decision.virtual_host, route and (route.filters, route.variants))
+        assert hop.snapshot is not None
+        listener = find_listener(hop.snapshot, hop.view.mode, call)
+        chain = select_chain(listener, connection_facts(call)) if listener is not None else None
+        key = (id(listener), id(chain), id(routes), route and (route.filters, route.variants))
         if key not in self._rules:
-            self._rules[key] = hop, _Rules.of(hop, routes, route)
+            self._rules[key] = hop, _Rules.of(listener, chain, routes, route)
         sent, received = dict(request.options.headers), dict(call.headers)
         changed = ((name, received.get(name)) for name in {*sent, *received} if sent.get(name) != received.get(name))
         is_chosen = call.tls is Tls.TLS or (call.tls is Tls.PLAINTEXT and call.protocol is Protocol.TCP)

@@ -336,7 +336,7 @@ def summarized(pairs: Iterable[tuple[CallOutcome, CallOutcome]]) -> Outcomes:
 
 def assert_agrees_with_brute_force(old: str, new: str) -> None:
     configs = (configuration(SERVICES, text) for text in (old, new))
-    before, after = (Narrowing(each, Callers(each)).to([HOST], [GET]) for each in configs)
+    before, after = (Narrowing(each, Callers(each)).to([GET]) for each in configs)
     search = VariantSearch(before, after)
     expected = outcomes_by_brute_force(search, old + new)
     change = f"{old}\n=====\n{new}"

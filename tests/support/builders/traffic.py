@@ -95,7 +95,7 @@ def recorded(*kinds: CallKind, count: int = 1000) -> list[RecordedCalls]:
 
 def allowed(config: MeshConfiguration, kinds: Iterable[CallKind]) -> set[CallKind]:
     """The kinds whose requests are served."""
-    found = Narrowing(config, Callers(config)).to((kind.service for kind in kinds), kinds)
+    found = Narrowing(config, Callers(config)).to(list(kinds))
     requests = {kind: plain_request(kind) for kind in kinds}
     return {kind for kind, request in requests.items() if found.outcome(kind, request).served}
 

@@ -14,7 +14,7 @@ import attrs
 
 from meshd.analysis.explain.config import Labels, MeshConfiguration
 from meshd.analysis.traffic.names import calls_text, short_service
-from meshd.analysis.traffic.narrowing import Narrowing
+from meshd.analysis.traffic.narrowing import Narrowing, Selection
 from meshd.analysis.traffic.proposals.paths import SEGMENT, has_pattern, path_patterns, variable_segment_paths
 from meshd.analysis.traffic.proposals.portability import TEST_ACCOUNT, Portability
 from meshd.analysis.traffic.proposals.services import hosts_sharing_workloads, target_ports
@@ -219,7 +219,7 @@ class _Rewrites:
     _narrowing: Narrowing = attrs.field(init=False)
     _rewritten: NameIndex[bool] = attrs.field(init=False)
     """The hosts of the VirtualServices with rewrites. Most meshes have only few."""
-    _configs: dict[tuple[frozenset[str], str, str], CallConfiguration] = attrs.field(factory=dict, init=False)
+    _configs: dict[tuple[Selection, str, str], CallConfiguration] = attrs.field(factory=dict, init=False)
 
     def __attrs_post_init__(self) -> None:
         # A policy that refuses the call now would hide its route.
@@ -248,9 +248,9 @@ class _Rewrites:
         )
         if not (rewritten and kind.caller and kind.path):
             return kind.path
-        key = (hosts, namespace_of(kind.caller), kind.gateway)
+        key = (self._narrowing.select(kind), namespace_of(kind.caller), kind.gateway)
         if key not in self._configs:
-            self._configs[key] = self._narrowing.to(hosts, [kind])
+            self._configs[key] = self._narrowing.to([kind])
         marked = kind.path.replace(PLACEHOLDER, _SEGMENT_MARKER)
         path = self._configs[key].arrived_path(kind, PossibleRequest({**plain_request(kind).values, PATH: marked}))
         return "/".join(PLACEHOLDER if _SEGMENT_MARKER in each else each for each in path.split("/"))

@@ -10,8 +10,8 @@ import attrs
 
 from meshd.analysis.explain.config import MeshConfiguration
 from meshd.analysis.traffic.changes import ChangedResources
-from meshd.analysis.traffic.comparison import Progress, calls_to_compare, group_by_host
-from meshd.analysis.traffic.narrowing import Narrowing
+from meshd.analysis.traffic.comparison import Progress, calls_to_compare
+from meshd.analysis.traffic.narrowing import Narrowing, group_calls
 from meshd.analysis.traffic.simulation import CallConfiguration, Callers, CallOutcome
 from meshd.analysis.traffic.variants import plain_request
 from meshd.config.documents.source import read_entries
@@ -95,11 +95,11 @@ def check_proposal(
     callers = Callers(config)
     narrowings = [Narrowing(side, callers) for side in (before, after)]
     result, done = CheckResult(), 0
-    for hosts, group in group_by_host(affected):
+    for group in group_calls(affected, narrowings):
         if simulation.is_expired():
             result.unchecked += group
             continue
-        sides = [side.to(hosts, (each.kind for each in group)) for side in narrowings]
+        sides = [side.to([each.kind for each in group]) for side in narrowings]
         # Calls that differ only in their status have the same outcome.
         cache: dict[CallKind, _Outcomes | None] = {}
         for each in group:
