@@ -55,7 +55,7 @@ class Delay:
 class Abort:
     """The head filter that responds instead of the service, or resets the request."""
 
-    __slots__ = ("_grpc_status", "_is_sampled", "_reset", "_status")
+    __slots__ = ("_grpc_status", "_is_sampled", "_reset", "_status", "share")
 
     def __init__(self, abort: FaultAbort, rng: Randomness) -> None:
         self._grpc_status = abort.grpc_status
@@ -63,10 +63,13 @@ class Abort:
         self._reset = abort.http2_error
         self._status = 0 if self._reset >= 0 else status
         self._is_sampled = sampler(abort.percent, rng)
+        self.share = abort.percent.per_million / _MILLION
 
     def request(self, exchange: Exchange) -> Reply | None:  # noqa: ARG002 - required by HeadFilter
-        if not self._is_sampled():
-            return None
+        return self.reply() if self._is_sampled() else None
+
+    def reply(self) -> Reply:
+        """The response to the requests in its share."""
         return Reply(
             self._status,
             body=b"fault filter abort",

@@ -13,7 +13,7 @@ import attrs
 from meshd.net.http.body import EMPTY_BODY
 from meshd.net.http.headers import RequestHead, ResponseHead
 from meshd.policy.authz.aliases import remember_url
-from meshd.policy.scopes import scopes_in
+from meshd.policy.scopes import repeated_scopes, scopes_in
 from meshd.protocol.snapshot.filters import AccessLists, Authorization, ExternalAuthorization, Scoped, TokenRules
 from meshd.request.exchange import Exchange, NamedFilter, Reply, Response, is_async_filter
 
@@ -31,12 +31,12 @@ class AccessFilter:
 
 
 def access_filters(filters: Iterable[NamedFilter]) -> Iterator[AccessFilter]:
-    """Those of a chain or route, in their order."""
+    """Those of a plan, in its order. ``find_refusal`` repeats the scopes, because the old plan may have rewritten the URL."""
     for named in filters:
         specification = named.identity
         if scopes := scopes_in(named):
             for scope in scopes:
-                if isinstance(scope.specification.filter, AccessLists):
+                if isinstance(scope.specification.filter, AccessLists) and scope.original is None:
                     yield AccessFilter(scope.specification, scope)
         elif isinstance(specification, Authorization | AccessLists | TokenRules):
             yield AccessFilter(specification, named.item)
@@ -65,11 +65,12 @@ async def find_refusal(
             return refusal
     if rewritten is None:
         return None
-    # Scopes also cover the new URL, as in ``repeated_scopes``.
     remember_url(copy)
     copy.request.authority, copy.request.target, copy.route = rewritten.authority, rewritten.target, None
-    scoped = [access_filter for access_filter in filters if isinstance(access_filter.specification, Scoped)]
-    return await find_refusal(copy, scoped, passed, None)
+    for repetition in repeated_scopes(NamedFilter("", access_filter.item) for access_filter in filters):
+        if (refusal := await _run(repetition.item, copy)) is not None:
+            return refusal
+    return None
 
 
 async def _decide(copy: Exchange, access_filter: AccessFilter, passed: Sequence[AccessFilter]) -> Reply | None:

@@ -55,8 +55,10 @@ class _Scope:
 
     def explain(self, traffic: Exchange | ConnectionInfo, record: Recorder) -> Any:
         subject: Subject = ConnectionSubject(traffic) if isinstance(traffic, ConnectionInfo) else traffic
-        if self.selects(subject):
+        if self.enter(traffic) if isinstance(traffic, Exchange) else self.selects(subject):
             return self.item.explain(traffic, record)
+        if self.original is not None:
+            return None
         reason = f"not in its scope: {self._rule.explain_mismatch(subject)}"
         for resource in self.specification.resources:
             record(Step("filter", -1, matched=False, because=reason, resource=resource, name=resource))

@@ -15,7 +15,7 @@ from meshd.errors import ConfigError
 from meshd.features import load_part
 from meshd.net.http.paths import normalizer
 from meshd.policy.context import FilterContext
-from meshd.protocol.snapshot.chains import has_rewriting_filters, needs_inspection, server_first_ports
+from meshd.protocol.snapshot.chains import needs_inspection, server_first_ports
 from meshd.protocol.snapshot.listener import FilterChain, HttpManager, Listener
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.names import BLOCK_ALL, VIRTUAL_INBOUND, VIRTUAL_OUTBOUND
@@ -69,6 +69,7 @@ from meshd.telemetry.registry import OBSERVERS
 if TYPE_CHECKING:
     from meshd.policy.error_pages import EarlyErrorPages
     from meshd.policy.local_replies import ReplyRewriter
+    from meshd.policy.plan import ChainPlan
     from meshd.protocol.snapshot.filters import FilterSpec
     from meshd.proxy.http.intercepts import Intercepts
     from meshd.telemetry.recorder.observer import Recorder
@@ -306,9 +307,8 @@ def compile_listener(
 def _compile_manager(
     chain: FilterChain, http: HttpManager, select: Selector, context: FilterContext
 ) -> CompiledConnectionManager:
-    late = [each for each in http.filters if getattr(each, "before", "") == "router"]
-    early = (*_client_finder(http), *_http_filters([each for each in http.filters if each not in late], context))
-    run, route_part = _compile_http_chain(http, early, _http_filters(late, context))
+    plan = _plan_chain(http, context)
+    run, route_part = _compile_http_chain(http, *(plan or ((), ())))
     return CompiledConnectionManager(
         http=http,
         chain=chain,
@@ -318,36 +318,29 @@ def _compile_manager(
         enter_route=route_part,
         error_pages=_error_pages(http.filters),
         reply_rewriter=_reply_rewriter(http.filters),
-        filters=early,
+        plan=plan,
     )
 
 
-def _client_finder(http: HttpManager) -> tuple[NamedFilter, ...]:
-    # Without filters, the location comes first, and searches in the same phases as nginx.
-    if not (http.records_headers and http.filters):
-        return ()
-    return (NamedFilter("client-address", load_part("nginx", "client_finder")()),)
+def _plan_chain(http: HttpManager, context: FilterContext) -> ChainPlan | None:
+    if not http.filters:
+        return None
+    # Many proxies have no filters and need not load these modules.
+    from meshd.policy.plan import plan_chain
+    from meshd.policy.scopes import merge_checks
+
+    plan = plan_chain(http, partial(_http_filters, context=context))
+    return plan._replace(last=tuple(merge_checks(plan.last)))
 
 
 def _compile_http_chain(
-    http: HttpManager, early: tuple[NamedFilter, ...], late: tuple[NamedFilter, ...]
+    http: HttpManager, first: tuple[NamedFilter, ...], last: tuple[NamedFilter, ...]
 ) -> tuple[Next, Next]:
     """The whole chain, and its part that begins with the filters of the route."""
-    last = (*late, *_repeated_scopes(http, early))
-    if not last and not http.sets_server:
-        return compile_chain(early, enter_route), enter_route
-    first = (NamedFilter("server-header", ServerHeader(http)),) if http.sets_server else ()
+    if http.sets_server:
+        first = (NamedFilter("server-header", ServerHeader(http)), *first)
     route_part = after_route_filters(last, enter_route) if last else enter_route
-    return compile_chain((*first, *early), route_part, last), route_part
-
-
-def _repeated_scopes(http: HttpManager, filters: tuple[NamedFilter, ...]) -> tuple[NamedFilter, ...]:
-    """A scope cannot predict the rewrites of scripts and of ingress-nginx, so it decides again after them."""
-    if not filters:
-        return ()
-    from meshd.policy.scopes import merge_checks, repeated_scopes
-
-    return tuple(merge_checks(repeated_scopes(filters))) if has_rewriting_filters(http) else ()
+    return compile_chain(first, route_part, last), route_part
 
 
 def _error_pages(specifications: Collection[FilterSpec]) -> EarlyErrorPages | None:

@@ -41,7 +41,6 @@ from meshd.proxy.reasons import missing_destination_reason
 from meshd.proxy.upstream.cluster import Upstream
 from meshd.request.exchange import (
     AnyConnectionFilter,
-    NamedFilter,
     Next,
 )
 from meshd.request.filter_state import FilterStateClaim
@@ -51,6 +50,7 @@ from meshd.telemetry.observers import Observers
 if TYPE_CHECKING:
     from meshd.policy.error_pages import EarlyErrorPages
     from meshd.policy.local_replies import ReplyRewriter
+    from meshd.policy.plan import ChainPlan
     from meshd.protocol.snapshot.catalog import Catalog
     from meshd.proxy.http.intercepts import Intercepts
 
@@ -75,8 +75,8 @@ class CompiledConnectionManager:
     """For errors before the filters have run. None if the chain has no error pages."""
     reply_rewriter: ReplyRewriter | None = None
     """Changes the proxy's own responses; None if the chain has no such settings."""
-    filters: tuple[NamedFilter, ...] = ()
-    """The filters of ``run`` that come before those of the route."""
+    plan: ChainPlan | None = None
+    """The filters of ``run``; None if the chain has none."""
 
 
 @attrs.frozen(eq=False)

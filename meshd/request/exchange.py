@@ -177,6 +177,13 @@ class RouteRewrite:
 
 
 @attrs.frozen
+class RouteFinder:
+    """The state of a request in a dry run. ``find`` sets its route, as ``ProxyExchange.find_route`` does."""
+
+    find: Callable[[], None]
+
+
+@attrs.frozen
 class ReadsResponse:
     """The state of a request whose response a policy reads or changes. Envoy shows its supervisor only these responses."""
 
@@ -437,6 +444,38 @@ class Exchange:
 
     def update_route(self) -> None:
         """Select the route now, because a filter has set ``reroute``. Without a proxy, the caller of the filters does it."""
+        finder = self.get_state(RouteFinder)
+        if finder is not None:
+            self.select_route_again(finder.find)
+
+    def select_route_again(self, find_route: Callable[[], None]) -> None:
+        """Select the route without the changes of the present one. The changes of later filters count."""
+        self.reroute = False
+        rewrite = self.get_state(RouteRewrite)
+        if rewrite is None:
+            find_route()
+            return
+        head = self.request
+        route = self.route
+        virtual_host = self.virtual_host
+        authority = head.authority
+        target = head.target
+        path, separator, query = target.partition(b"?")
+        if path == rewrite.target.partition(b"?")[0]:
+            if rewrite.routed_target is None:
+                return
+            head.target = rewrite.routed_target
+            if target != rewrite.target:
+                head.target = head.path + separator + query
+        if authority == rewrite.authority:
+            head.authority = rewrite.routed_authority
+        find_route()
+        if self.route is route and self.virtual_host == virtual_host:
+            head.authority = authority
+            head.target = target
+        else:
+            # The new route makes its own changes.
+            self.pop_state(RouteRewrite)
 
     def enter_new_route(self) -> Awaitable[Response]:
         """Run the filters and the action of the route from ``update_route``. A filter calls this instead of ``next``."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from enum import StrEnum
 from typing import Any, Final
 
@@ -10,7 +10,7 @@ import attrs
 
 from meshd.protocol.snapshot.cluster import ConnectionLimits
 from meshd.protocol.snapshot.filters import Fault
-from meshd.protocol.snapshot.matches import HeaderOperations
+from meshd.protocol.snapshot.matches import HeaderOperations, Step
 from meshd.protocol.snapshot.route import RetryPolicy, Session
 
 
@@ -51,6 +51,13 @@ class DecisionStep:
     file: str = ""
     is_uncertain: bool = False
     """Whether only a proxy can decide it."""
+
+    @classmethod
+    def of(cls, step: Step) -> DecisionStep:
+        """A recorded step, still without its file."""
+        section = step.at if step.at in {"tls", "tcp"} and step.resource else "http"
+        fields = (step.at, step.rule, step.matched, step.because, step.name, step.resource, step.match, section)
+        return cls(*fields, is_uncertain=step.is_uncertain)
 
     def to_json(self) -> dict[str, Any]:
         """The form for ``-o json``."""
@@ -182,10 +189,20 @@ class Decision:
     """The reasons for missing destinations, by cluster (``Forward.missing``)."""
     rollout: str = ""
     """The state of the Rollout that decides about the destination's versions."""
+    percent: float = 100.0
+    """The share of such calls for which the proxy decides in this way."""
+    is_grpc: bool = False
+    grpc_status: int = -1
+    """For a gRPC call: the status that the response names itself; -1 if it follows from ``status``."""
+
+    def with_steps(self, steps: Iterable[Step]) -> Decision:
+        """The decision with more steps at its end."""
+        return attrs.evolve(self, steps=(*self.steps, *map(DecisionStep.of, steps)))
 
     def reset_at_handshake(self, reason: str, steps: tuple[DecisionStep, ...]) -> Decision:
         """The decision if the TLS handshake fails. Only the listener and the filter chain remain."""
-        return Decision(Verdict.RESET, 0, reason, listener=self.listener, filter_chain=self.filter_chain, steps=steps)
+        reset = Decision(Verdict.RESET, 0, reason, listener=self.listener, filter_chain=self.filter_chain, steps=steps)
+        return attrs.evolve(reset, percent=self.percent)
 
     def to_json(self) -> dict[str, Any]:
         """The form for ``-o json``: always with every field."""
@@ -276,3 +293,5 @@ class Server:
     """Automatic TLS is off for a gateway, because its own servers set the TLS mode (Istio)."""
     app_ports: tuple[int, ...] = ()
     """Set if a service only has the port's name. Only the workload's container has its number."""
+    weight: float = 1.0
+    """Its share of the calls, relative to the other workloads of the destination."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
 import attrs
@@ -90,7 +90,11 @@ def with_excluded_localities(config: MeshConfiguration, scope: ProxyAttributes, 
     by_locality: dict[str, list[str]] = {}
     for backend in dict(config.mesh.backends[service.host, service.namespace]).get(cluster.port, ()):
         address = str(Address(backend.host, backend.port))
-        if not is_among(backend, decision.endpoints) and not backend.unready and selects(labels, backend.labels):
+        if (
+            set(endpoint_names(backend)).isdisjoint(decision.endpoints)
+            and not backend.unready
+            and selects(labels, backend.labels)
+        ):
             by_locality.setdefault(backend.locality, []).append(address)
     excluded = tuple(
         LocalityPreference(tuple(addresses), locality, used=False, because="no share: distribute has other localities")
@@ -102,10 +106,26 @@ def with_excluded_localities(config: MeshConfiguration, scope: ProxyAttributes, 
     return attrs.evolve(decision, preferences=(*decision.preferences, *excluded))
 
 
-def is_among(backend: Backend, endpoint_names: Collection[str]) -> bool:
-    """Whether one of these endpoints is the backend."""
+def endpoint_names(backend: Backend) -> tuple[str, ...]:
+    """The names that the endpoint of a backend can have."""
     scopes = ("", backend.labels.get(NETWORK, "") if backend.tunnel is None else TUNNEL_NETWORK)
-    return any(Endpoint(backend.host, backend.port, address_scope=each).name in endpoint_names for each in scopes)
+    return tuple(Endpoint(backend.host, backend.port, address_scope=each).name for each in scopes)
+
+
+def endpoint_weights(snapshot: Snapshot, decision: Decision) -> dict[str, float]:
+    """The endpoints that get the calls of a decision now, by name, each with its relative share."""
+    ejected = {each.endpoint for each in decision.ejected if each.by}
+    # If all are ejected, the proxy may use any of them again.
+    names = set(decision.endpoints) - ejected or set(decision.endpoints)
+    listed = next((group.endpoints for group in snapshot.endpoints if group.cluster == decision.cluster), ())
+    usable = [endpoint for endpoint in listed if endpoint.name in names]
+    priority = min((endpoint.priority for endpoint in usable), default=0)
+    weights = {}
+    for members in grouped((each.locality, each) for each in usable if each.priority == priority).values():
+        total = sum(endpoint.weight for endpoint in members)
+        for endpoint in members:
+            weights[endpoint.name] = endpoint.weight * (endpoint.locality_weight or total) / (total or 1)
+    return weights
 
 
 def _failover_text(priority: int, difference: str, *, ejects: bool) -> str:

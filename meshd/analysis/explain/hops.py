@@ -7,31 +7,40 @@ adds the file and line of each step afterwards.
 
 A client's sidecar sends a request to a service. Behind the service are workloads, each with its own sidecar, or a
 gateway, which forwards the request again. Each proxy gets the request as the previous one changed it.
+
+The way splits at each weight, at an injected abort, and at workloads that differ. Each way is one ``Outcome``.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from types import MappingProxyType
 from typing import Any, Final
 
 import attrs
 
 from meshd.analysis.explain.causes import accepts_mtls, plaintext_reason, with_responsible_resources
 from meshd.analysis.explain.certs import assumed_certificate, with_unusable_certificates
-from meshd.analysis.explain.config import MeshConfiguration, account_of, address_of, named_ports, no_sidecar_reason
+from meshd.analysis.explain.config import (
+    MeshConfiguration,
+    account_of,
+    address_of,
+    find_cluster,
+    named_ports,
+    no_sidecar_reason,
+)
 from meshd.analysis.explain.decision import (
     SERVED_VERDICTS,
     ConnectionSecurity,
     Decision,
-    DecisionStep,
-    DestinationShare,
     RouteTaken,
     Server,
     Verdict,
 )
 from meshd.analysis.explain.endpoints import (
+    endpoint_names,
+    endpoint_weights,
     explain_blocked_host,
-    is_among,
     select_endpoints,
     send_to_application,
     send_to_named_host,
@@ -57,10 +66,12 @@ from meshd.analysis.explain.live_state import (
 from meshd.analysis.explain.names import printed_name
 from meshd.analysis.explain.request import MESH_OFFERS, WEB_ALPN, Call, ExplainRequest, Protocol, Tls
 from meshd.analysis.explain.routing import (
+    AcceptedConnection,
     RouteSelector,
     accept_connection,
     decide_http_request,
     select_with_all_reasons,
+    split_decision,
 )
 from meshd.config.kinds.mesh.config import MeshConfig
 from meshd.config.model.discovery.kubernetes import KnownWorkload
@@ -69,23 +80,26 @@ from meshd.config.model.discovery.services import Port, Service, Source
 from meshd.config.model.discovery.workloads import TLS_MODE, Backend
 from meshd.config.model.proxy import ProxyAttributes, peer_of
 from meshd.config.model.resource import NamedResource, selector_labels
+from meshd.errors import ResponseFlag
+from meshd.grouping import grouped
 from meshd.net.address import Address
 from meshd.protocol.snapshot.cluster import Cluster, Peer, TlsMode
 from meshd.protocol.snapshot.listener import TcpProxy
-from meshd.protocol.snapshot.matches import Direction, Recorder, Step
+from meshd.protocol.snapshot.matches import Direction, Step
 from meshd.protocol.snapshot.matching import host_of, text
 from meshd.protocol.snapshot.root import Snapshot
+from meshd.proxy.http.replies import grpc_status_of
 from meshd.unknown import Unknown
 
 
-def decide(
+def decide_all(
     snapshot: Snapshot,
     mode: Direction,
     call: Call,
     endpoints_known: Callable[[Cluster], bool] = lambda _cluster: True,
     select: RouteSelector = select_with_all_reasons,
-) -> Decision:
-    """The decision of a proxy about a call.
+) -> tuple[Decision, ...]:
+    """The decisions of a proxy about a call, each with its share. The largest forwarded share is the first.
 
     Args:
         snapshot: The snapshot of the proxy.
@@ -96,50 +110,74 @@ def decide(
     """
     steps: list[Step] = []
     decision, accepted = accept_connection(snapshot, mode, call, Decision(), steps.append)
-    forwards_tls = False
-    if accepted is not None:
-        if accepted.chain.tcp is not None:
-            decision = _decide_tcp(accepted.chain.tcp, decision, steps.append)
-            forwards_tls = call.tls is not Tls.PLAINTEXT and accepted.chain.tls is None
-        else:
-            decision, exchange = decide_http_request(snapshot, call, accepted, decision, steps.append, select=select)
-            if accepted.chain.http is not None and accepted.chain.http.route_by_port:
-                decision = send_to_application(snapshot, exchange.request, decision, steps.append)
-            decision = explain_blocked_host(snapshot, exchange.request, decision)
-        if decision.cluster and decision.verdict is Verdict.ALLOW:
-            info = attrs.evolve(accepted.info, server_name=accepted.info.server_name or call.host)
-            decision = select_endpoints(snapshot, info, decision, steps.append, endpoints_known)
-            decision = send_to_named_host(snapshot, mode, call, decision, steps.append)
-            decision = with_missing_mirrors(snapshot, decision)
-        if forwards_tls and decision.mtls.mode == "disable":
-            client_mode = "mutual" if call.tls is Tls.MTLS else "simple"
-            decision = attrs.evolve(
-                decision, mtls=ConnectionSecurity(client_mode, "the proxy forwards the client's own TLS unchanged")
-            )
-    return attrs.evolve(decision, steps=tuple(map(_decision_step, steps)))
+    decision = decision.with_steps(steps)
+    if accepted is None:
+        return (decision,)
+    if accepted.chain.tcp is not None:
+        decisions = _decide_tcp(accepted.chain.tcp, decision)
+    else:
+        decisions = _decide_http(snapshot, call, accepted, decision, select=select, endpoints_known=endpoints_known)
+    return tuple(_with_endpoints(snapshot, call, accepted, each, endpoints_known) for each in decisions)
 
 
-def _decide_tcp(proxy: TcpProxy, decision: Decision, record: Recorder) -> Decision:
-    total = sum(weight for _, weight in proxy.clusters) or 1
-    shares = tuple(DestinationShare(name, 100.0 * weight / total) for name, weight in proxy.clusters)
-    largest = max(shares, key=lambda share: share.percent)
-    decision = attrs.evolve(
-        decision, cluster=largest.cluster, shares=shares, verdict=Verdict.ALLOW, missing=proxy.missing
-    )
+def decide(snapshot: Snapshot, mode: Direction, call: Call) -> Decision:
+    """The first of ``decide_all``."""
+    return decide_all(snapshot, mode, call)[0]
+
+
+def _decide_http(
+    snapshot: Snapshot,
+    call: Call,
+    accepted: AcceptedConnection,
+    decision: Decision,
+    *,
+    select: RouteSelector,
+    endpoints_known: Callable[[Cluster], bool],
+) -> Iterator[Decision]:
+    def is_empty(name: str) -> bool:
+        cluster = find_cluster(snapshot, name)
+        has_endpoints = any(group.endpoints for group in snapshot.endpoints if group.cluster == name)
+        return cluster is None or (not has_endpoints and endpoints_known(cluster))
+
+    for routed, head in decide_http_request(snapshot, call, accepted, decision, select=select, is_empty=is_empty):
+        steps: list[Step] = []
+        sent = send_to_application(snapshot, head, routed, steps.append) if accepted.http.route_by_port else routed
+        yield explain_blocked_host(snapshot, head, sent).with_steps(steps)
+
+
+def _decide_tcp(proxy: TcpProxy, decision: Decision) -> Iterator[Decision]:
+    decision = attrs.evolve(decision, missing=proxy.missing)
     origin = proxy.origin
-    if not origin.resource:
-        return decision
-    reason = "forwards this connection"
-    record(
-        Step(origin.section, origin.rule, matched=True, because=reason, resource=origin.resource, match=origin.match)
-    )
-    return attrs.evolve(decision, route=RouteTaken("", origin.resource, origin.rule, origin.match, origin.section))
+    if origin.resource:
+        reason = "forwards this connection"
+        step = Step(
+            origin.section, origin.rule, matched=True, because=reason, resource=origin.resource, match=origin.match
+        )
+        route = RouteTaken("", origin.resource, origin.rule, origin.match, origin.section)
+        decision = attrs.evolve(decision, route=route).with_steps([step])
+    return (share for _, share in split_decision(decision, proxy.clusters))
 
 
-def _decision_step(step: Step) -> DecisionStep:
-    section = step.at if step.at in {"tls", "tcp"} and step.resource else "http"
-    fields = (step.at, step.rule, step.matched, step.because, step.name, step.resource, step.match, section)
-    return DecisionStep(*fields, is_uncertain=step.is_uncertain)
+def _with_endpoints(
+    snapshot: Snapshot,
+    call: Call,
+    accepted: AcceptedConnection,
+    decision: Decision,
+    endpoints_known: Callable[[Cluster], bool],
+) -> Decision:
+    steps: list[Step] = []
+    if decision.cluster and decision.verdict is Verdict.ALLOW:
+        info = attrs.evolve(accepted.info, server_name=accepted.info.server_name or call.host)
+        decision = select_endpoints(snapshot, info, decision, steps.append, endpoints_known)
+        decision = send_to_named_host(snapshot, info.direction, call, decision, steps.append)
+        decision = with_missing_mirrors(snapshot, decision)
+    forwards_tls = accepted.chain.tcp is not None and call.tls is not Tls.PLAINTEXT and accepted.chain.tls is None
+    if forwards_tls and decision.mtls.mode == "disable":
+        client_mode = "mutual" if call.tls is Tls.MTLS else "simple"
+        decision = attrs.evolve(
+            decision, mtls=ConnectionSecurity(client_mode, "the proxy forwards the client's own TLS unchanged")
+        )
+    return decision.with_steps(steps)
 
 
 def with_endpoint_networks(config: MeshConfiguration, decision: Decision) -> Decision:
@@ -153,6 +191,8 @@ def with_endpoint_networks(config: MeshConfiguration, decision: Decision) -> Dec
 
 MAX_HOPS: Final = 8
 """A usual path has at most four proxies, so a longer one than this is a loop."""
+MAX_FORWARDS: Final = 256
+"""The destinations that are followed for one call. A loop of weighted routes doubles them at each proxy."""
 REAL_REQUEST_HINT: Final = "send the request, and see its result with `meshd tap`"
 
 
@@ -194,18 +234,125 @@ class Hop:
         return attrs.evolve(self, notes=(*self.notes, note))
 
 
-def decide_hop(config: MeshConfiguration, proxy: DecidingProxy, call: Call) -> Hop:
-    """The decision of one proxy."""
+RESET_STATUS = 503
+"""The response of a client's sidecar if the server's sidecar resets the connection."""
+
+
+@attrs.frozen
+class Outcome:
+    """One way that a call can take, beginning with the first proxy.
+
+    Verdict, status and reason are those of the first hop that ends the call, else of the last one.
+    """
+
+    hops: tuple[Hop, ...]
+    percent: float = 100.0
+    """The share of such calls that take this way."""
+
+    @property
+    def deciding(self) -> Hop:
+        """The hop whose decision is the result of the call."""
+        return next((hop for hop in self.hops if hop.decision.verdict is not Verdict.ALLOW), self.hops[-1])
+
+    @property
+    def verdict(self) -> Verdict:
+        """The result of the call."""
+        return self.deciding.decision.verdict
+
+    @property
+    def http_status(self) -> int:
+        """The status of meshd's own response to a client without gRPC; 0 if there is no such response."""
+        decision = self.deciding.decision
+        is_reset_later = decision.verdict is Verdict.RESET and self.deciding is not self.hops[0]
+        return RESET_STATUS if is_reset_later and self.hops[0].decision.route_config else decision.status
+
+    @property
+    def grpc_status(self) -> int:
+        """The status that a gRPC client gets from meshd; -1 for other clients, and if meshd does not respond."""
+        if not self.http_status or not any(hop.decision.is_grpc for hop in self.hops):
+            return -1
+        own = self.deciding.decision.grpc_status
+        return own if own >= 0 else grpc_status_of(self.http_status)
+
+    @property
+    def status(self) -> int:
+        """The status that the client gets from meshd; 0 if a backend responds, or if there is no response."""
+        return 200 if self.grpc_status >= 0 else self.http_status
+
+    @property
+    def destination(self) -> str:
+        """The last cluster that a gateway or the caller's sidecar has selected; "" if there is none."""
+        clusters = (hop.decision.cluster for hop in reversed(self.hops) if hop.view.mode is not Direction.INBOUND)
+        return next(filter(None, clusters), "")
+
+    @property
+    def reason(self) -> str:
+        """Why the call is not served; "" if it is."""
+        decision = self.deciding.decision
+        if self.deciding is self.hops[0] or not decision.reason:
+            return decision.reason
+        return f"at the {self.deciding.view}: {decision.reason}"
+
+    @property
+    def served(self) -> bool:
+        """Whether the call is forwarded, or gets a configured redirect or response."""
+        return self.verdict in SERVED_VERDICTS
+
+    @property
+    def is_injected(self) -> bool:
+        """Whether an injected fault ends the call."""
+        return ResponseFlag.FAULT_INJECTED in self.deciding.decision.flags
+
+    @property
+    def unknown(self) -> tuple[Unknown, ...]:
+        """Why a call that is ``served`` may still fail. A refusal is certain, unless the caller is not."""
+        if self.served:
+            return tuple(dict.fromkeys(reason for hop in self.hops for reason in hop.unknown))
+        first = self.hops[0]
+        depends_on_identity = first.view.mode is Direction.GATEWAY and self.deciding is not first
+        return (first.view.unknown,) if first.view.unknown and depends_on_identity else ()
+
+    @property
+    def result(self) -> str:
+        """The verdict for users."""
+        return "unknown" if self.unknown else self.verdict.value
+
+    def summary(self) -> dict[str, Any]:
+        """The result without its steps, for ``-o json``."""
+        return {
+            "verdict": self.result,
+            "status": self.status,
+            "grpc_status": self.grpc_status if self.grpc_status >= 0 else None,
+            "reason": self.reason,
+            "percent": round(self.percent, 4),
+            "destination": self.destination,
+            "decided_by": str(self.deciding.view),
+        }
+
+
+def decide_hops(config: MeshConfiguration, proxy: DecidingProxy, call: Call) -> tuple[Hop, ...]:
+    """The decisions of one proxy, in the order of ``decide_all``."""
     scope = proxy.scope
     if proxy.mode is Direction.INBOUND and config.has_upstream(scope.namespace, scope.labels, call.port):
         scope = attrs.evolve(scope, has_upstream=True, app_ports=scope.app_ports or (call.port,))
-    decision = decide(
+    decisions = decide_all(
         config.snapshot(scope),
         proxy.mode,
         call,
         lambda cluster: config.endpoints_known(cluster, scope),
         config.select_route,
     )
+    return tuple(_hop_of(config, proxy, scope, call, decision) for decision in decisions)
+
+
+def decide_hop(config: MeshConfiguration, proxy: DecidingProxy, call: Call) -> Hop:
+    """The first of ``decide_hops``."""
+    return decide_hops(config, proxy, call)[0]
+
+
+def _hop_of(
+    config: MeshConfiguration, proxy: DecidingProxy, scope: ProxyAttributes, call: Call, decision: Decision
+) -> Hop:
     decision = with_excluded_localities(config, scope, with_unusable_certificates(config, scope, decision))
     decision = with_endpoint_networks(config, decision)
     decision = with_rollout(config, proxy.mode, scope, with_ejections(config, proxy.mode, scope, decision))
@@ -229,28 +376,52 @@ def _with_automatic_tls(config: MeshConfiguration, hop: Hop) -> Hop:
     return attrs.evolve(hop, decision=attrs.evolve(decision, mtls=plaintext_reason(config, servers[0])))
 
 
-def trace_hops(config: MeshConfiguration, proxy: DecidingProxy, call: Call, *, further: bool = True) -> tuple[Hop, ...]:
-    """The hops of a call, beginning with the first proxy. Only one, unless ``further`` is set."""
+def trace_call(
+    config: MeshConfiguration,
+    proxy: DecidingProxy,
+    call: Call,
+    *,
+    further: bool = True,
+    arrival: Mapping[str, Any] = MappingProxyType({}),
+) -> tuple[Outcome, ...]:
+    """All outcomes of a call, in the order of ``decide_all``.
+
+    Args:
+        config: The configuration.
+        proxy: The first proxy.
+        call: The call as it reaches that proxy.
+        further: Whether to follow the call to the next proxies.
+        arrival: Other values for fields of the call, when it reaches the sidecar of a server.
+    """
     first_config = _without_rules(config) if proxy.absent else config
-    hops = [_direct_hop(first_config, proxy, call) if proxy.absent else decide_hop(config, proxy, call)]
-    while further and hops[-1].view.mode is not Direction.INBOUND:
-        destination = _destination(first_config if len(hops) == 1 else config, hops[-1])
+    first_hops = decide_hops(first_config, proxy, call)
+    if proxy.absent:
+        first_hops = tuple(map(_direct_hop, first_hops))
+    pending = [Outcome((hop,), hop.decision.percent) for hop in reversed(first_hops)]
+    outcomes = []
+    forwards = 0
+    while pending:
+        way = pending.pop()
+        *earlier, last = way.hops
+        own_config = config if earlier else first_config
+        destination = _destination(own_config, last) if further else None
         if destination is None:
-            break
-        cluster, service = destination
-        servers = _servers(config, hops[-1], cluster, service)
-        if not servers:
-            hops[-1] = _with_unchecked_policies(config, hops[-1], service)
-        with_sidecar = [each for each in servers if each.sidecar]
-        hops[-1] = _with_missing_sidecars(config, hops[-1], service, servers)
-        if not with_sidecar:
-            break
-        if len(hops) == MAX_HOPS:
-            loop = Unknown(f"the call continues after {MAX_HOPS} proxies", "check whether the routes form a loop")
-            hops[-1] = attrs.evolve(hops[-1], unknown_next=loop)
-            break
-        hops.append(_next_hop(config, hops[-1], cluster, service, with_sidecar))
-    return tuple(hops)
+            outcomes.append(way)
+            continue
+        forwards += 1
+        for hops, share in reversed([*_next_hops(config, way, *destination, forwards=forwards, arrival=arrival)]):
+            has_ended = len(hops) == 1
+            (outcomes if has_ended else pending).append(Outcome((*earlier, *hops), way.percent * share))
+    return tuple(outcomes)
+
+
+def trace_hops(config: MeshConfiguration, proxy: DecidingProxy, call: Call) -> tuple[Hop, ...]:
+    """The worst hops to the largest destination."""
+    outcomes = trace_call(config, proxy, call)
+    same = [each for each in outcomes if each.hops[0].decision == outcomes[0].hops[0].decision]
+    *earlier, last = min(same, key=_severity).hops
+    siblings = tuple(each.hops[-1] for each in same if len(each.hops) > 1 and each.hops[-1].view.mode is last.view.mode)
+    return (*earlier, attrs.evolve(last, siblings=siblings))
 
 
 def _without_rules(config: MeshConfiguration) -> MeshConfiguration:
@@ -263,12 +434,13 @@ def _without_rules(config: MeshConfiguration) -> MeshConfiguration:
     )
 
 
-def _direct_hop(config: MeshConfiguration, proxy: DecidingProxy, call: Call) -> Hop:
+def _direct_hop(hop: Hop) -> Hop:
     """The connection of an application without a sidecar."""
-    routed = decide_hop(config, proxy, call).decision
+    routed = hop.decision
     security = ConnectionSecurity("disable", "the caller has no sidecar")
     decision = Decision(verdict=routed.verdict, reason=routed.reason, cluster=routed.cluster, mtls=security)
-    return Hop(proxy, call, attrs.evolve(decision, shares=routed.shares, endpoints=routed.endpoints), proxy.notes)
+    decision = attrs.evolve(decision, shares=routed.shares, endpoints=routed.endpoints, percent=routed.percent)
+    return Hop(hop.view, hop.call, decision, hop.view.notes, hop.snapshot)
 
 
 def _with_missing_sidecars(config: MeshConfiguration, last: Hop, service: Service, servers: list[Server]) -> Hop:
@@ -289,6 +461,8 @@ def _with_missing_sidecars(config: MeshConfiguration, last: Hop, service: Servic
 
 def _destination(config: MeshConfiguration, last: Hop) -> tuple[Cluster, Service] | None:
     """The cluster and the service of a call that is forwarded to workloads of the mesh."""
+    if last.view.mode is Direction.INBOUND:
+        return None
     cluster = config.cluster(last.view.scope, last.decision.cluster)
     if last.decision.verdict is not Verdict.ALLOW or cluster is None or cluster.external:
         return None
@@ -317,9 +491,37 @@ def _may_protect(config: MeshConfiguration, policy: NamedResource[Any], service:
     return all(known_labels.get(key, value) == value for key, value in labels.items())
 
 
-def _next_hop(config: MeshConfiguration, last: Hop, cluster: Cluster, service: Service, servers: list[Server]) -> Hop:
-    """The next hop after a forwarded call: the worst result of the workloads there, with a note if they differ."""
-    by_server: dict[tuple[object, ...], Hop] = {}
+def _next_hops(
+    config: MeshConfiguration,
+    way: Outcome,
+    cluster: Cluster,
+    service: Service,
+    *,
+    forwards: int,
+    arrival: Mapping[str, Any],
+) -> Iterator[tuple[tuple[Hop, ...], float]]:
+    """The last hop of a way with each possible next one, if there is any, and the share of the way's calls."""
+    last = way.hops[-1]
+    servers = _servers(config, last, cluster, service)
+    if not servers:
+        yield (_with_unchecked_policies(config, last, service),), 1.0
+        return
+    last = _with_missing_sidecars(config, last, service, servers)
+    total = sum(server.weight for server in servers)
+    for group in _equal_servers(config, servers):
+        share = sum(server.weight for server in group) / total
+        if not group[0].sidecar:
+            yield (last,), share
+        elif len(way.hops) == MAX_HOPS or forwards > MAX_FORWARDS:
+            loop = Unknown(f"the call continues after {len(way.hops)} proxies", "check whether the routes form a loop")
+            yield (attrs.evolve(last, unknown_next=loop),), share
+        else:
+            for hop in _server_hops(config, last, cluster, group[0], arrival):
+                yield (last, hop), share * hop.decision.percent / 100
+
+
+def _equal_servers(config: MeshConfiguration, servers: list[Server]) -> Iterable[list[Server]]:
+    """The groups of workloads that decide in the same way."""
     mesh = config.mesh
     policies: tuple[NamedResource[Any], ...] = (
         *mesh.authorization_policies,
@@ -328,34 +530,24 @@ def _next_hop(config: MeshConfiguration, last: Hop, cluster: Cluster, service: S
     )
     # The replicas of a workload may be on hundreds of nodes, and each check compiles a snapshot.
     selects_nodes = len(servers) > 1 and any(NODE in selector_labels(each.resource) for each in policies)
-    for server in servers:
+
+    def key(server: Server) -> tuple[object, ...]:
         labels = tuple(each for each in server.labels if selects_nodes or each[0] != NODE)
-        key = (server.namespace, labels, server.account, server.port)
-        if key not in by_server:
-            by_server[key] = _server_hop(config, last, cluster, server)
-    hops = list(by_server.values())
-    worst = min(hops, key=lambda hop: (hop.decision.verdict in SERVED_VERDICTS, not hop.unknown))
-    worst = attrs.evolve(worst, siblings=tuple(hops))
-    count = sum(
-        (each.decision.verdict, each.decision.status) == (worst.decision.verdict, worst.decision.status)
-        for each in hops
-    )
-    if count == len(hops):
-        return worst
-    note = f"this applies to {count} of the {len(hops)} workloads behind {service.host}; the others decide differently"
-    return worst.with_note(note)
+        return (server.namespace, labels, server.account, server.port) if server.sidecar else ()
+
+    return grouped((key(server), server) for server in servers).values()
 
 
 def _servers(config: MeshConfiguration, last: Hop, cluster: Cluster, service: Service) -> list[Server]:
-    """The workloads behind a cluster: those with an address, else those that templates will create."""
+    """The workloads that get the calls to a cluster: those with an address, else those that templates will create."""
     port = service.port(cluster.port)
+    assert last.snapshot is not None
+    weights = endpoint_weights(last.snapshot, last.decision)
     listed = config.mesh.backends_at(service, cluster.port)
-    ejected = {each.endpoint for each in last.decision.ejected if each.by}
-    # If all are ejected, the proxy may use any of them again.
-    usable = set(last.decision.endpoints) - ejected or set(last.decision.endpoints)
-    backends = [each for each in listed if is_among(each, usable)]
-    if any(each.labels or each.mtls for each in backends):
-        return [_backend_server(each) for each in backends]
+    weighted = ((each, max(weights.get(name, 0) for name in endpoint_names(each))) for each in listed)
+    backends = [(backend, weight) for backend, weight in weighted if weight]
+    if any(backend.labels or backend.mtls for backend, _ in backends):
+        return [_backend_server(backend, weight) for backend, weight in backends]
     if port is None:
         return []
     labels = config.subset_labels(service, cluster.subset, last.view.scope) or ()
@@ -377,7 +569,7 @@ def _gateways_behind(config: MeshConfiguration, service: Service, port: Port) ->
     ]
 
 
-def _backend_server(backend: Backend) -> Server:
+def _backend_server(backend: Backend, weight: float) -> Server:
     return Server(
         backend.name or str(Address(backend.host, backend.port)),
         backend.namespace,
@@ -386,6 +578,7 @@ def _backend_server(backend: Backend) -> Server:
         backend.host,
         backend.app_port,
         sidecar=backend.mtls,
+        weight=weight,
     )
 
 
@@ -404,7 +597,9 @@ def _workload_server(config: MeshConfiguration, workload: KnownWorkload, port: P
     )
 
 
-def _server_hop(config: MeshConfiguration, last: Hop, cluster: Cluster, server: Server) -> Hop:
+def _server_hops(
+    config: MeshConfiguration, last: Hop, cluster: Cluster, server: Server, arrival: Mapping[str, Any]
+) -> tuple[Hop, ...]:
     gateway = is_gateway(config, dict(server.labels))
     scope = ProxyAttributes(
         kind="gateway" if gateway else "sidecar",
@@ -418,7 +613,8 @@ def _server_hop(config: MeshConfiguration, last: Hop, cluster: Cluster, server: 
     )
     mode = Direction.GATEWAY if gateway else Direction.INBOUND
     name = printed_name(server.name, server.namespace, server.account)
-    return decide_hop(config, DecidingProxy(mode, scope, name), _forwarded_call(config, last, cluster, server, mode))
+    call = _forwarded_call(config, last, cluster, server, mode)
+    return decide_hops(config, DecidingProxy(mode, scope, name), call if gateway else attrs.evolve(call, **arrival))
 
 
 def _forwarded_call(config: MeshConfiguration, last: Hop, cluster: Cluster, server: Server, mode: Direction) -> Call:
@@ -471,82 +667,51 @@ def _server_name(cluster: Cluster, call: Call, decision: Decision) -> str:
     return cluster.tls.sni or ("" if cluster.service.startswith("*") else cluster.service)
 
 
-RESET_STATUS = 503
-"""The response of a client's sidecar if the server's sidecar resets the connection."""
-
-
-@attrs.frozen
-class Explanation:
-    """The hops of a call, beginning with the first proxy.
-
-    Verdict, status and reason are those of the call: of the first hop that ends it, else of the last one.
-    """
+@attrs.frozen(kw_only=True)
+class Explanation(Outcome):
+    """The worst outcome of a call, and all others. So it is ``served`` only if all are."""
 
     request: ExplainRequest
-    hops: tuple[Hop, ...]
+    others: tuple[Outcome, ...] = ()
+
+    @classmethod
+    def of(cls, request: ExplainRequest, outcomes: Iterable[Outcome]) -> Explanation:
+        """The explanation of a call with these outcomes."""
+        worst, *others = sorted(outcomes, key=_severity)
+        return cls(worst.hops, worst.percent, request=request, others=tuple(others))
 
     @property
-    def deciding(self) -> Hop:
-        """The hop whose decision is the result of the call."""
-        return next((hop for hop in self.hops if hop.decision.verdict is not Verdict.ALLOW), self.hops[-1])
+    def outcomes(self) -> tuple[Outcome, ...]:
+        """All outcomes, beginning with the worst."""
+        return (Outcome(self.hops, self.percent), *self.others)
 
     @property
-    def verdict(self) -> Verdict:
-        """The result of the call."""
-        return self.deciding.decision.verdict
+    def all_hops(self) -> list[Hop]:
+        """The hops of all outcomes."""
+        return [hop for outcome in self.outcomes for hop in outcome.hops]
 
-    @property
-    def status(self) -> int:
-        """The status that the client gets from meshd; 0 if a backend responds, or if there is no response."""
-        decision = self.deciding.decision
-        if (
-            decision.verdict is Verdict.RESET
-            and self.deciding is not self.hops[0]
-            and self.hops[0].decision.route_config
-        ):
-            return RESET_STATUS
-        return decision.status
-
-    @property
-    def reason(self) -> str:
-        """Why the call is not served; "" if it is."""
-        decision = self.deciding.decision
-        if self.deciding is self.hops[0] or not decision.reason:
-            return decision.reason
-        return f"at the {self.deciding.view}: {decision.reason}"
-
-    @property
-    def served(self) -> bool:
-        """Whether the call is forwarded, or gets a configured redirect or response."""
-        return self.verdict in SERVED_VERDICTS
-
-    @property
-    def unknown(self) -> tuple[Unknown, ...]:
-        """Why a call that is ``served`` may still fail. A refusal is certain, unless the caller is not."""
-        if self.served:
-            return tuple(dict.fromkeys(reason for hop in self.hops for reason in hop.unknown))
-        first = self.hops[0]
-        depends_on_identity = first.view.mode is Direction.GATEWAY and self.deciding is not first
-        return (first.view.unknown,) if first.view.unknown and depends_on_identity else ()
-
-    @property
-    def result(self) -> str:
-        """The verdict for users."""
-        return "unknown" if self.unknown else self.verdict.value
+    def with_hops(self, change: Callable[[Hop], Hop]) -> Explanation:
+        """The same outcomes with a change of each hop."""
+        return self.of(self.request, (Outcome(tuple(map(change, each.hops)), each.percent) for each in self.outcomes))
 
     def to_json(self) -> dict[str, Any]:
-        """The form for ``-o json``: the first proxy's decision, the verdict of the call, and the other hops."""
+        """The form for ``-o json``: the first proxy's decision, the worst result, its other hops, and all results."""
         first = self.hops[0]
-        fields = first.decision.to_json()
-        fields |= {"verdict": self.result, "status": self.status, "reason": self.reason}
-        fields["unknown"] = [attrs.asdict(reason) for reason in self.unknown]
         return {
-            **fields,
+            **first.decision.to_json(),
+            **self.summary(),
+            "unknown": [attrs.asdict(reason) for reason in self.unknown],
             "proxy": str(first.view),
             "note": first.note,
-            "decided_by": str(self.deciding.view),
             "next": [{"proxy": str(hop.view), "note": hop.note, **hop.decision.to_json()} for hop in self.hops[1:]],
+            "outcomes": [outcome.summary() for outcome in self.outcomes],
         }
+
+
+def _severity(outcome: Outcome) -> tuple[bool, ...]:
+    """A certain refusal is the first. An injected abort is the last, because the route's usual result says more."""
+    is_certain = not outcome.unknown
+    return outcome.served, is_certain if outcome.served else not is_certain, outcome.is_injected
 
 
 def explain(config: MeshConfiguration, request: ExplainRequest, *, needs_positions: bool = True) -> Explanation:
@@ -566,7 +731,7 @@ def explain(config: MeshConfiguration, request: ExplainRequest, *, needs_positio
         _explain_from(config, request, proxy, call, needs_positions=needs_positions)
         for proxy in find_proxies(config, request, call)
     ]
-    worst = min(explanations, key=lambda each: (each.served, not each.unknown))
+    worst = min(explanations, key=_severity)
     if all(each.result == worst.result for each in explanations):
         return worst
     first = worst.hops[0].with_note("other workloads with this name get another result")
@@ -587,11 +752,12 @@ def _explain_from(
         proxy, call = map_listen_port(config, proxy, call)
         proxy, call = map_gateway_service_port(config, proxy, call)
     if host := plain_http_host(config, proxy, call):
-        hops = trace_hops(config.for_host(host), proxy, call, further=not request.mode)
-        if hops[0].decision.virtual_host == f"{host}:{call.port}" and all(map(_has_its_clusters, hops)):
-            first = _with_host_position(config, hops[0]) if needs_positions else hops[0]
-            return Explanation(request, (first, *hops[1:]))
-    return Explanation(request, trace_hops(config, proxy, call, further=not request.mode))
+        explanation = Explanation.of(request, trace_call(config.for_host(host), proxy, call, further=not request.mode))
+        first = explanation.hops[0]
+        if first.decision.virtual_host == f"{host}:{call.port}" and all(map(_has_its_clusters, explanation.all_hops)):
+            first = _with_host_position(config, first) if needs_positions else first
+            return attrs.evolve(explanation, hops=(first, *explanation.hops[1:]))
+    return Explanation.of(request, trace_call(config, proxy, call, further=not request.mode))
 
 
 def _with_host_position(config: MeshConfiguration, hop: Hop) -> Hop:

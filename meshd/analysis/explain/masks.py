@@ -27,14 +27,13 @@ def secret_headers(mesh: Mesh) -> frozenset[str]:
 
 def masked_explanation(explanation: Explanation, names: Collection[str]) -> Explanation:
     """The same decisions, without the secrets of the request and of the configuration. See ``secret_headers``."""
-    hops = explanation.hops
     secrets = {
         value
-        for hop in hops
+        for hop in explanation.all_hops
         for name, value in (*hop.call.headers, *hop.decision.headers)
         if mask_value(name, value, names) != value
     }
-    return attrs.evolve(explanation, hops=tuple(_masked_hop(hop, names, secrets) for hop in hops))
+    return explanation.with_hops(lambda hop: _masked_hop(hop, names, secrets))
 
 
 def _masked_hop(hop: Hop, names: Collection[str], secrets: Collection[str]) -> Hop:

@@ -1,18 +1,13 @@
 """How one proxy processes a request up to its route: listener, filter chain, TLS, virtual host, route and filters. Pure.
 
-The module calls the proxy's own functions, in the proxy's order. For a connection, this is the order of the acceptor
-(``proxy/downstream/listeners.py``). For a request, it is the order of ``proxy/downstream/http.py`` and
-``proxy/compiler.py``: identity headers, path, route, filters of the chain, filters of the route, action. The
-recorder shows the rules that the reference matcher (``protocol/snapshot/matching.py``) checked before it found
-the same route.
-
-Filters that decide are run. Filters that would wait (a delay, another server) are only described. Random decisions
-are taken as negative, unless their probability is 100 %.
+The module calls the proxy's own functions. For a connection, their order is that of the acceptor
+(``proxy/downstream/listeners.py``). A request follows the proxy's plan (``walk.py``). The steps show the rules that the
+reference matcher (``protocol/snapshot/matching.py``) checked before it found the same route.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
 import attrs
@@ -26,17 +21,16 @@ from meshd.analysis.explain.decision import (
     Verdict,
 )
 from meshd.analysis.explain.request import Call, Protocol, Tls
+from meshd.analysis.explain.walk import Walk, build_dry_filters, new_context
 from meshd.caches import put_or_reset
 from meshd.errors import ProtocolError
-from meshd.features import load_part
 from meshd.net.abc import TlsInfo
 from meshd.net.address import Address
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead, is_grpc
 from meshd.net.http.paths import normalizer
-from meshd.policy.chain import build_connection_filters, build_filters, registrations_in_order
-from meshd.policy.context import FilterContext, filter_step
+from meshd.policy.chain import build_connection_filters
 from meshd.policy.cors import ALLOW_ORIGIN, ORIGIN, CrossOrigin
-from meshd.policy.https_redirect import MissingRoute
+from meshd.policy.plan import plan_chain
 from meshd.policy.rewrites import REDIRECT_STATUSES
 from meshd.protocol.snapshot.addresses import VIRTUAL_PREFIX, canonical_ip, virtual_addresses
 from meshd.protocol.snapshot.chains import (
@@ -48,14 +42,7 @@ from meshd.protocol.snapshot.chains import (
 )
 from meshd.protocol.snapshot.filters import (
     Cors,
-    ExternalAuthorization,
     Fault,
-    FilterSpec,
-    HeaderPolicies,
-    HttpsRedirect,
-    InsertedFilter,
-    LocalSites,
-    TokenRules,
 )
 from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, HttpManager, Listener, TcpProxy
 from meshd.protocol.snapshot.matches import Direction, HeaderOperations, Recorder, Step
@@ -78,62 +65,11 @@ from meshd.request.exchange import (
     ConnectionInfo,
     Denial,
     Exchange,
-    NamedFilter,
     Reply,
-    is_async_filter,
     namespace_of,
     record_removed_headers,
 )
 from meshd.text import first_names
-
-FAULT_FILTER: Final = "fault"
-"""The filter that has its own line in every explanation."""
-
-
-class _MaxRandom:
-    """A random source that always returns its highest value."""
-
-    def random(self) -> float:
-        return 1.0 - 2**-53
-
-
-FILTER_CONTEXT: Final = FilterContext(rng=_MaxRandom())
-"""For filters without state."""
-
-
-def first_filter_reply(specifications: Collection[FilterSpec], exchange: Exchange, record: Recorder) -> Reply | None:
-    """The first response of one of the filters. They change the headers of the request as in a proxy."""
-    for each in _filters_in_order(specifications, exchange, record):
-        explain = getattr(each.item, "explain", None)
-        if explain is None and is_async_filter(each.item):
-            continue
-        reply: Reply | None = explain(exchange, record) if explain is not None else each.item.request(exchange)  # type: ignore[union-attr]
-        if reply is not None:
-            if explain is None and each.name != FAULT_FILTER:
-                reason = reply.reason or f"responds with {reply.status}"
-                record(filter_step(each.name, reason))
-            return reply
-    return None
-
-
-def _filters_in_order(
-    specifications: Collection[FilterSpec], exchange: Exchange, record: Recorder
-) -> Iterator[NamedFilter]:
-    """The filters for the request's route. Each filter of an EnvoyFilter gets a step when the request reaches it."""
-    context = FilterContext(rng=_MaxRandom())
-    for _, each in registrations_in_order(specifications):
-        if not isinstance(each, InsertedFilter):
-            yield from build_filters((each,), context)
-            continue
-        key = dict(exchange.route.variants).get(each.name) if exchange.route is not None else None
-        filters = next((variant.filters for variant in each.variants if variant.key == key), each.filters)
-        reason = f"inserted by {each.resource}"
-        if key is not None or not filters:
-            reason += ", with the settings of this route" if filters else ", but not active on this route"
-        record(
-            Step("filter", each.patch, matched=bool(filters), because=reason, resource=each.resource, name=each.name)
-        )
-        yield from build_filters((attrs.evolve(each, filters=filters, variants=()),), context)
 
 
 @attrs.frozen
@@ -143,6 +79,12 @@ class AcceptedConnection:
     listener: Listener
     chain: FilterChain
     info: ConnectionInfo
+
+    @property
+    def http(self) -> HttpManager:
+        """Only for an HTTP filter chain."""
+        assert self.chain.http is not None
+        return self.chain.http
 
 
 def accept_connection(
@@ -174,7 +116,7 @@ def accept_connection(
             problem += "; for a client on that machine, add --client 127.0.0.1"
         record(Step("chain", -1, matched=False, because=problem, name=chain.name))
         return end_decision(decision, Verdict.RESET, problem), None
-    for item in build_connection_filters(chain.filters, FILTER_CONTEXT):
+    for item in build_connection_filters(chain.filters, new_context()):
         explain = getattr(item, "explain", None)
         denial: Denial | None = explain(info, record) if explain is not None else item.accept(info)  # type: ignore[union-attr]
         if denial is not None:
@@ -331,96 +273,78 @@ RouteSelector = Callable[[VirtualHost, RequestHead, Recorder], RouteEntry | Repl
 """Selects the route of a request, and records the reasons."""
 
 
+@attrs.define
+class _Router:
+    """Selects routes for a walk, and keeps the reasons for the last one."""
+
+    snapshot: Snapshot
+    accepted: AcceptedConnection
+    select: RouteSelector
+    decision: Decision
+    steps: list[Step] = attrs.field(factory=list)
+
+    def __call__(self, head: RequestHead) -> RouteEntry | Reply:
+        self.steps = []
+        self.decision = attrs.evolve(self.decision, route_config="", virtual_host="", route=None)
+        misdirected = misdirected_reply(self.accepted.listener, self.accepted.chain, head.authority)
+        if misdirected is not None:
+            self.steps.append(Step("connection", -1, matched=False, because=misdirected.reason))
+            return misdirected
+        entry, self.decision = _find_route(
+            self.snapshot, self.accepted.http, head, self.decision, self.steps.append, select=self.select
+        )
+        return entry
+
+
 def decide_http_request(
     snapshot: Snapshot,
     call: Call,
     accepted: AcceptedConnection,
     decision: Decision,
-    record: Recorder,
     *,
     select: RouteSelector,
-) -> tuple[Decision, Exchange]:
-    """Decides a request on an HTTP filter chain.
+    is_empty: Callable[[str], bool],
+) -> Iterator[tuple[Decision, RequestHead]]:
+    """The decisions about a request on an HTTP filter chain, each with the request as the proxy leaves it.
 
-    ``decision.cluster`` is set if the proxy forwards the request.
+    ``cluster`` is set if the proxy forwards the request. ``is_empty``: whether a cluster has no endpoints.
     """
-    manager = accepted.chain.http
-    assert manager is not None
+    manager = accepted.http
     exchange = _create_exchange(call, accepted.info, manager)
     head = exchange.request
+    decision = attrs.evolve(decision, is_grpc=exchange.grpc)
     try:
         head.target = normalizer(manager.path_normalization)(head.target)
     except ProtocolError as error:
-        record(Step("path", -1, matched=False, because=str(error)))
-        return end_decision(decision, Verdict.DENY, str(error), error.status), exchange
-    # Routes may depend on claims of a token, and on the path that a policy normalized. So these steps come first, also
-    # in the output.
-    early = tuple(filter(_precedes_routing, manager.filters))
-    late = tuple(each for each in manager.filters if isinstance(each, InsertedFilter) and each.before == "router")
-    reply = _early_reply(snapshot, manager, exchange, decision, record, select=select)
-    if reply is not None:
-        return _with_reply(decision, _verdict_of(reply), reply), exchange
-    entry: RouteEntry | Reply
-    misdirected = misdirected_reply(accepted.listener, accepted.chain, head.authority)
-    if misdirected is not None:
-        record(Step("connection", -1, matched=False, because=misdirected.reason))
-        entry = misdirected
-    else:
-        entry, decision = _find_route(snapshot, manager, head, decision, record, select=select)
-    if isinstance(entry, RouteEntry):
-        exchange.virtual_host = entry.virtual_host
-    _set_route(exchange, entry)
-    # Filters come before the missing route: a denied client must not learn which routes exist.
-    excluded = (*early, *(late if isinstance(entry, RouteEntry) else ()))
-    reply = first_filter_reply([each for each in manager.filters if each not in excluded], exchange, record)
-    if reply is not None:
-        return _with_reply(decision, _verdict_of(reply), reply), exchange
-    if isinstance(entry, Reply):
-        verdict = Verdict.REDIRECT if entry.status in REDIRECT_STATUSES else Verdict.NO_ROUTE
-        return _with_reply(decision, verdict, entry), exchange
-    return _apply_route(entry, late, exchange, decision, record), exchange
+        decision = decision.with_steps([Step("path", -1, matched=False, because=str(error))])
+        yield end_decision(decision, Verdict.DENY, str(error), error.status), head
+        return
+    router = _Router(snapshot, accepted, select, decision)
+    walk = Walk(exchange, router)
+    reply = walk.follow(plan_chain(manager, build_dry_filters))
+
+    def after(steps: list[Step], percent: float) -> Decision:
+        # Routes may depend on claims of a token, and on the path that a policy normalized. So the output has these
+        # steps first.
+        position = walk.route_position
+        if position is None:
+            return attrs.evolve(decision, percent=percent).with_steps(steps)
+        routed = attrs.evolve(router.decision, percent=percent)
+        return routed.with_steps((*steps[:position], *router.steps, *steps[position:]))
+
+    for each in _finish_walk(walk, reply, after(walk.steps, walk.percent), is_empty):
+        yield _with_rewrite(each, call, exchange.request), exchange.request
+    for abort in walk.aborts:
+        yield next(_finish_walk(walk, abort.reply, after(abort.steps, abort.percent), is_empty)), head
 
 
-def _early_reply(
-    snapshot: Snapshot,
-    manager: HttpManager,
-    exchange: Exchange,
-    decision: Decision,
-    record: Recorder,
-    *,
-    select: RouteSelector,
-) -> Reply | None:
-    """Run the filters that precede the final selection of the route."""
-    if manager.records_headers and manager.filters:
-        first, _ = _find_route(snapshot, manager, exchange.request, decision, lambda _step: None, select=select)
-        _set_route(exchange, first)
-        load_part("nginx", "client_finder")().request(exchange)
-    early = list(filter(_precedes_routing, manager.filters))
-    reply = None
-    first_group = [each for each in early if isinstance(each, LocalSites | HeaderPolicies)]
-    for group in (first_group, [each for each in early if each not in first_group]):
-        if group and reply is None:
-            # Filters read the settings and the rewrite of the route.
-            first, _ = _find_route(snapshot, manager, exchange.request, decision, lambda _step: None, select=select)
-            _set_route(exchange, first)
-            reply = first_filter_reply(group, exchange, record)
-    if reply is None:
-        exchange.route = None
-    return reply
-
-
-def _set_route(exchange: Exchange, found: RouteEntry | Reply) -> None:
-    if isinstance(found, RouteEntry):
-        exchange.route = found.route
-    else:
-        exchange.route = None
-        exchange.set_state(MissingRoute(found))
-
-
-def _precedes_routing(specification: FilterSpec) -> bool:
-    if isinstance(specification, InsertedFilter):
-        return specification.before in ("external-authorization", "tokens", "authorization")
-    return isinstance(specification, LocalSites | HeaderPolicies | HttpsRedirect | TokenRules | ExternalAuthorization)
+def _with_rewrite(decision: Decision, call: Call, sent: RequestHead) -> Decision:
+    """Adds all changes of the URL of a forwarded request, also those of the normalization and of filters."""
+    if not decision.cluster:
+        return decision
+    path, host = _full_text(sent.target), _full_text(sent.authority)
+    rewritten = RequestRewrite(path if path != call.target else "", host if host != call.authority else "")
+    return attrs.evolve(decision, rewritten=rewritten)
 
 
 def _create_exchange(call: Call, info: ConnectionInfo, manager: HttpManager) -> Exchange:
@@ -533,6 +457,7 @@ def _with_reply(decision: Decision, verdict: Verdict, reply: Reply) -> Decision:
         decision,
         verdict=verdict,
         status=reply.status,
+        grpc_status=reply.grpc_status,
         reason=reply.reason,
         flags=tuple(str(flag) for flag in reply.flags),
         location=text(location),
@@ -551,27 +476,41 @@ def _verdict_of(reply: Reply) -> Verdict:
     return Verdict.DIRECT_RESPONSE if intended else Verdict.DENY
 
 
-def _apply_route(
-    entry: RouteEntry, late: tuple[FilterSpec, ...], exchange: Exchange, decision: Decision, record: Recorder
-) -> Decision:
-    """``late``: the filters of the chain that follow those of the route."""
+def _finish_walk(
+    walk: Walk, reply: Reply | None, decision: Decision, is_empty: Callable[[str], bool]
+) -> Iterator[Decision]:
+    """The results of the route's action, or the ``reply`` of a filter."""
+    entry, exchange = walk.entry, walk.exchange
+    # Filters come before the missing route: a denied client must not learn which routes exist.
+    if reply is not None and (isinstance(entry, Reply) or not walk.has_entered_route):
+        yield _with_reply(decision, _verdict_of(reply), reply)
+        return
+    if isinstance(entry, Reply):
+        yield _with_reply(decision, Verdict.REDIRECT if entry.status in REDIRECT_STATUSES else Verdict.NO_ROUTE, entry)
+        return
     route = entry.route
+    steps: list[Step] = []
+    cors_headers = _cors_headers(route, exchange, reply, steps.append)
     fault = next((each for each in route.filters if isinstance(each, Fault)), None)
-    decision = attrs.evolve(decision, fault=fault, response_headers=route.response_headers)
-    reply = first_filter_reply((*route.filters, *late), exchange, record)
-    cors_headers = _cors_headers(route, exchange, reply, record)
-    if reply is not None:
-        replied = _with_reply(decision, _verdict_of(reply), reply)
-        return attrs.evolve(replied, response_headers=_merge_operations(cors_headers, replied.response_headers))
+    decision = attrs.evolve(decision, fault=fault, response_headers=route.response_headers).with_steps(steps)
+    if reply is None and entry.forward is None:
+        yield _with_direct_reply(decision, route, entry.reply(exchange))
+        return
+    if reply is None:
+        decisions = _forward(entry, exchange, decision, is_empty)
+    else:
+        decisions = iter([_with_reply(decision, _verdict_of(reply), reply)])
+    for each in decisions:
+        yield attrs.evolve(each, response_headers=_merge_operations(cors_headers, each.response_headers))
+
+
+def _with_direct_reply(decision: Decision, route: Route, reply: Reply) -> Decision:
     if isinstance(route.action, DirectResponse) and route.action.reason:
-        return _with_reply(decision, Verdict.DENY, entry.reply(exchange))
-    if entry.forward is None:
-        # The steps show the rule that responds.
-        reply = attrs.evolve(entry.reply(exchange), reason="")
-        redirect = any(name == b"location" for name, _ in reply.headers)
-        return _with_reply(decision, Verdict.REDIRECT if redirect else Verdict.DIRECT_RESPONSE, reply)
-    decision = _apply_forward(entry, entry.forward, exchange, decision)
-    return attrs.evolve(decision, response_headers=_merge_operations(cors_headers, decision.response_headers))
+        return _with_reply(decision, Verdict.DENY, reply)
+    is_redirect = any(name == b"location" for name, _ in reply.headers)
+    # The steps show the rule that responds.
+    reply = attrs.evolve(reply, reason="")
+    return _with_reply(decision, Verdict.REDIRECT if is_redirect else Verdict.DIRECT_RESPONSE, reply)
 
 
 def _cors_headers(route: Route, exchange: Exchange, reply: Reply | None, record: Recorder) -> HeaderOperations:
@@ -593,30 +532,45 @@ def _full_text(value: bytes) -> str:
     return value.decode("utf-8", "backslashreplace")
 
 
-def _apply_forward(entry: RouteEntry, forward: Forward, exchange: Exchange, decision: Decision) -> Decision:
-    target, weighted = main_destination(entry, forward)
-    head = exchange.request
-    path, authority = head.target, head.authority
-    target.edit_request(exchange, head)
-    total = sum(each.weight for each in forward.clusters)
-    shares = (DestinationShare(each.cluster, 100.0 * each.weight / total) for each in forward.clusters)
-    return attrs.evolve(
-        decision,
-        cluster=target.cluster,
-        shares=tuple(shares) if len(forward.clusters) > 1 else (DestinationShare(target.cluster, 100.0),),
-        mirrors=tuple(DestinationShare(each.cluster, each.percent.per_million / 10_000) for each in forward.mirrors),
-        session=forward.session,
-        missing_status=forward.missing_cluster_status,
-        missing=forward.missing,
-        timeout=forward.timeout,
-        retry=forward.retry,
-        rewritten=RequestRewrite(
-            path=_full_text(head.target) if head.target != path else "",
-            host=_full_text(head.authority) if head.authority != authority else "",
-        ),
-        headers=tuple((_full_text(name), _full_text(value)) for name, value in _header_fields(head)),
-        response_headers=_merge_operations(weighted.response_headers, entry.route.response_headers),
-    )
+def split_decision(decision: Decision, clusters: Sequence[tuple[str, int]]) -> Iterator[tuple[int, Decision]]:
+    """A decision for each weighted cluster that gets calls, with its index. The largest share is the first."""
+    # A single destination is used whatever its weight is.
+    weights = [weight for _, weight in clusters] if len(clusters) > 1 else [1]
+    total = sum(weights) or 1
+    shares = tuple(DestinationShare(clusters[index][0], 100.0 * weight / total) for index, weight in enumerate(weights))
+    ordered = sorted(enumerate(shares), key=lambda pair: -pair[1].percent)
+    for index, share in ordered[: max(1, len(weights) - weights.count(0))]:
+        percent = decision.percent * (share.percent or 100) / 100
+        yield index, attrs.evolve(decision, cluster=share.cluster, shares=shares, percent=percent)
+
+
+def _forward(
+    entry: RouteEntry, exchange: Exchange, decision: Decision, is_empty: Callable[[str], bool]
+) -> Iterator[Decision]:
+    """A decision for each destination. ``exchange.request`` is the request for the last one."""
+    forward, targets, received = entry.forward, entry.targets, exchange.request
+    assert forward is not None
+    clusters = forward.clusters
+    if forward.fallback is not None and is_empty(clusters[-1].cluster):
+        clusters, targets = (forward.fallback,), (Target(entry.route, forward, forward.fallback),)
+    for index, share in split_decision(decision, [(each.cluster, each.weight) for each in clusters]):
+        head = exchange.request = received.copy()
+        if hasattr(received, "claims"):
+            head.claims = received.claims
+        targets[index].edit_request(exchange, head)
+        yield attrs.evolve(
+            share,
+            mirrors=tuple(
+                DestinationShare(each.cluster, each.percent.per_million / 10_000) for each in forward.mirrors
+            ),
+            session=forward.session,
+            missing_status=forward.missing_cluster_status,
+            missing=forward.missing,
+            timeout=forward.timeout,
+            retry=forward.retry,
+            headers=tuple((_full_text(name), _full_text(value)) for name, value in _header_fields(head)),
+            response_headers=_merge_operations(clusters[index].response_headers, entry.route.response_headers),
+        )
 
 
 def _header_fields(head: RequestHead) -> Iterator[tuple[bytes, bytes]]:

@@ -21,11 +21,12 @@ from meshd.analysis.explain.decision import (
     EjectedEndpoint,
     Verdict,
 )
-from meshd.analysis.explain.hops import Explanation, Hop
+from meshd.analysis.explain.hops import Explanation, Hop, Outcome
 from meshd.analysis.explain.request import Call
+from meshd.grouping import grouped
 from meshd.net.http.h2.frames import error_code_name
 from meshd.protocol.snapshot.filters import Fault
-from meshd.protocol.snapshot.matches import Percent
+from meshd.protocol.snapshot.matches import Direction, Percent
 from meshd.protocol.snapshot.names import SPECIAL, cluster_text
 from meshd.protocol.snapshot.route import RetryPolicy, Session
 from meshd.text import first_names, printable
@@ -111,6 +112,11 @@ def explanation_text(explanation: Explanation, *, verbose: bool = False, colour:
     first = explanation.hops[0]
     lines = [style.paint(f"{first.call.method} {printable(first.call.url)}", BOLD), ""]
     lines += [_verdict_text(explanation, style)]
+    rows = _outcome_rows(explanation)
+    shown = rows if verbose else rows[:MAX_MISMATCHES]
+    lines += [f"   {row['percent']:>5.4g} %  {row['result']}: {row['text']}" for row in shown]
+    if len(shown) < len(rows):
+        lines.append(f"   and {len(rows) - len(shown)} more (-v shows them)")
     for number, hop in enumerate(explanation.hops, 1):
         lines += ["", f"{number}. {printable(str(hop.view))}"]
         lines += [f"   {style.paint(f'({printable(note)})', DIM)}" for note in hop.notes]
@@ -128,15 +134,48 @@ def explanation_rows(explanation: Explanation, *, verbose: bool = False) -> dict
         }
         for hop in explanation.hops
     ]
-    return {"outcome": _summary_sentence(explanation), "hops": hops}
+    return {"outcome": _summary_sentence(explanation), "outcomes": _outcome_rows(explanation), "hops": hops}
+
+
+def _outcome_rows(explanation: Explanation) -> list[dict[str, Any]]:
+    """The outcomes with their shares, beginning with the worst; none if all have the same result."""
+    if _percent_of_result(explanation) is None:
+        return []
+    same = grouped(((_result_label(each), each.served, _way_text(each)), each.percent) for each in explanation.outcomes)
+    return [
+        {"percent": round(sum(percents), 4), "result": result, "served": served, "text": text}
+        for (result, served, text), percents in same.items()
+    ]
+
+
+def _percent_of_result(explanation: Explanation) -> float | None:
+    """The share of the calls that have the worst result; None if all have it."""
+    same = [each for each in explanation.outcomes if _result_label(each) == _result_label(explanation)]
+    return sum(each.percent for each in same) if len(same) <= len(explanation.others) else None
+
+
+def _way_text(outcome: Outcome) -> str:
+    place = f"at the {outcome.deciding.view}"
+    if outcome.is_injected:
+        return printable(f"an injected fault {place}")
+    is_forwarded = outcome.verdict is Verdict.ALLOW and outcome.deciding.view.mode is not Direction.INBOUND
+    parts = (cluster_text(outcome.destination) if outcome.destination else "", "" if is_forwarded else place)
+    return printable(", ".join(filter(None, parts)))
+
+
+def _result_label(outcome: Outcome) -> str:
+    if outcome.unknown or not outcome.status:
+        return outcome.result
+    if outcome.grpc_status >= 0:
+        return f"{outcome.result} with gRPC status {outcome.grpc_status}"
+    return f"{outcome.result} {outcome.status}"
 
 
 def _verdict_text(explanation: Explanation, style: TextStyle) -> str:
-    if explanation.unknown:
-        return f"{style.paint(explanation.result, BOLD)}: {_summary_sentence(explanation)}"
-    status = f" {explanation.status}" if explanation.status else ""
-    head = f"{explanation.result}{status}"
-    return f"{style.paint(head, BOLD_GREEN if explanation.served else BOLD_RED)}: {_summary_sentence(explanation)}"
+    colour = BOLD if explanation.unknown else BOLD_GREEN if explanation.served else BOLD_RED
+    percent = _percent_of_result(explanation)
+    share = "" if percent is None else f" for {percent:.4g} % of the calls"
+    return f"{style.paint(_result_label(explanation) + share, colour)}: {_summary_sentence(explanation)}"
 
 
 def _summary_sentence(explanation: Explanation) -> str:

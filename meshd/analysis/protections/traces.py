@@ -9,7 +9,8 @@ from typing import Any, Final, NamedTuple
 
 import attrs
 
-from meshd.analysis.explain.routing import FILTER_CONTEXT, main_destination
+from meshd.analysis.explain.routing import main_destination
+from meshd.analysis.explain.walk import new_context
 from meshd.analysis.protections.effects import Effect, Matching, sample_request
 from meshd.analysis.protections.entrances import Entrance
 from meshd.analysis.protections.examples import ANY_TEXT, match_examples, regex_examples
@@ -157,7 +158,7 @@ class Hop:
             trace.note_url(exchange, step.resource)
 
         if id(spec) not in self._filters:
-            self._filters[id(spec)] = build_filters((spec,), FILTER_CONTEXT)[-1].item
+            self._filters[id(spec)] = build_filters((spec,), new_context())[-1].item
         reply = self._filters[id(spec)].explain(exchange, record)
         trace.note_url(exchange, getattr(spec, "resource", ""))
         return reply is None

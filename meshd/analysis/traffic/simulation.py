@@ -16,7 +16,7 @@ import attrs
 from meshd.analysis.explain.config import Account, MeshConfiguration, address_of
 from meshd.analysis.explain.decision import SERVED_VERDICTS, Decision, DestinationShare
 from meshd.analysis.explain.first_hop import DecidingProxy, infer_call_addresses, is_gateway
-from meshd.analysis.explain.hops import Explanation, Hop, decide_hop, explain, trace_hops
+from meshd.analysis.explain.hops import Hop, Outcome, decide_hop, explain, trace_hops
 from meshd.analysis.explain.hosts import resolve_call_address
 from meshd.analysis.explain.request import Call, ExplainRequest, RequestOptions
 from meshd.analysis.traffic.values import Place
@@ -354,9 +354,9 @@ def _with_arrival(config: MeshConfiguration, hops: tuple[Hop, ...], fields: Mapp
 
 def _outcome(hops: tuple[Hop, ...]) -> CallOutcome:
     """The outcome of an explanation, or of a part of it."""
-    explanation = Explanation(ExplainRequest(), hops)
+    explanation = Outcome(hops)
     first, deciding = hops[0].decision, explanation.deciding.decision
-    served = explanation.verdict in SERVED_VERDICTS and explanation.status < 400
+    served = explanation.verdict in SERVED_VERDICTS and explanation.http_status < 400
     all_hops = tuple(sibling for each in hops for sibling in each.siblings or (each,))
     if not served:
         return CallOutcome(

@@ -52,9 +52,9 @@ def relevant_findings(
 
     They are in the resources that the explanation names, and in whole resources for its workloads.
     """
-    resources = {step.resource for hop in explanation.hops for step in hop.decision.steps}
-    resources |= {hop.decision.mtls.resource for hop in explanation.hops}
-    scopes = [hop.view.scope for hop in explanation.hops]
+    resources = {step.resource for hop in explanation.all_hops for step in hop.decision.steps}
+    resources |= {hop.decision.mtls.resource for hop in explanation.all_hops}
+    scopes = [hop.view.scope for hop in explanation.all_hops]
     unsupported = [each.resource for each in config.mesh.envoy_filters if not each.translated]
     patched = (each for each in unsupported if any(_selects_proxy(config, each, scope) for scope in scopes))
     return [finding for each in patched for finding in _unsupported_patches(config, each)] + [

@@ -547,6 +547,7 @@ class HeaderRules:
             _record_step(record, rule, reason, matched=True, match=number)
             if isinstance(applied, Reply):
                 return applied
+            exchange.reroute = exchange.reroute or self._reroutes
         return None
 
 

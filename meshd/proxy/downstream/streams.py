@@ -133,12 +133,13 @@ def _kind_of(exchange: ProxyExchange) -> tuple[object, ...]:
 
 def _filters_of(exchange: ProxyExchange) -> _Passed:
     of_route: tuple[NamedFilter, ...] = () if exchange.entry is None else exchange.entry.plan.filters
-    if not of_route and not exchange.manager.filters:
+    plan = exchange.manager.plan
+    if not of_route and plan is None:
         return _Passed(())
     # Many proxies have no filters and need not load their modules.
     from meshd.policy.review import access_filters
 
-    return _Passed(tuple(access_filters((*exchange.manager.filters, *of_route))))
+    return _Passed(tuple(access_filters(of_route if plan is None else plan.around(of_route))))
 
 
 def _copy(exchange: ProxyExchange, config: CompiledSnapshot) -> ProxyExchange:

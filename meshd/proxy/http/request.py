@@ -37,7 +37,6 @@ from meshd.request.exchange import (
     Exchange,
     Reply,
     Response,
-    RouteRewrite,
     SpoolSpace,
     Subrequest,
     SubrequestResult,
@@ -205,35 +204,7 @@ class ProxyExchange(Exchange):
         return self.runtime.measure_body(self, space)
 
     def update_route(self) -> None:
-        self.reroute = False
-        rewrite = self.get_state(RouteRewrite)
-        if rewrite is None:
-            self.find_route()
-        else:
-            self._find_route_before(rewrite)
-
-    def _find_route_before(self, rewrite: RouteRewrite) -> None:
-        """Select the route without the changes of the present one. The changes of later filters count."""
-        head = self.request
-        entry = self.entry
-        authority = head.authority
-        target = head.target
-        path, separator, query = target.partition(b"?")
-        if path == rewrite.target.partition(b"?")[0]:
-            if rewrite.routed_target is None:
-                return
-            head.target = rewrite.routed_target
-            if target != rewrite.target:
-                head.target = head.path + separator + query
-        if authority == rewrite.authority:
-            head.authority = rewrite.routed_authority
-        self.find_route()
-        if self.entry is entry:
-            head.authority = authority
-            head.target = target
-        else:
-            # The new route makes its own changes.
-            self.pop_state(RouteRewrite)
+        self.select_route_again(self.find_route)
 
     def keep_head(self) -> None:
         if self.checked_head is None:

@@ -15,7 +15,7 @@ import attrs
 
 from meshd.analysis.explain.config import MeshConfiguration
 from meshd.analysis.explain.first_hop import DecidingProxy, infer_call_addresses
-from meshd.analysis.explain.hops import Explanation, trace_hops
+from meshd.analysis.explain.hops import Explanation, trace_call
 from meshd.analysis.explain.masks import mask_value, masked_explanation, secret_headers
 from meshd.analysis.explain.request import ExplainRequest, RequestOptions
 from meshd.analysis.explain.text import explanation_text
@@ -192,10 +192,10 @@ class _CaseRunner:
     def _unknown_reasons(self, case: Case, explained: Explanation) -> tuple[Unknown, ...]:
         published = self._mesh.control.components.publisher.mesh
         assert published is not None
-        reasons = tuple(reasons_at(explained.hops, self._unsimulated, published.config.rootNamespace))
+        reasons = tuple(reasons_at(explained.all_hops, self._unsimulated, published.config.rootNamespace))
         servers = {*self._test.names, *(workload.ip for workload in self._mesh.workloads)}
         servers.update(service_host(service.name, service.namespace) for service in self._mesh.services.values())
-        reasons += tuple(missing_authorizers(explained.hops, servers))
+        reasons += tuple(missing_authorizers(explained.all_hops, servers))
         if reasons or case.expect.verdict is None or fields_with_values(case.expect, BEHAVIOUR_FIELDS):
             return reasons
         # Without a request, no authorizer or script has run.
@@ -303,9 +303,7 @@ class _CaseRunner:
         options = RequestOptions(headers=tuple(_headers(case).items()), address=address)
         request = ExplainRequest(call.method, call.url, mode=mode.value, options=options)
         first = DecidingProxy(mode, scope, owner)
-        hops = trace_hops(config, first, infer_call_addresses(request.call(), first))
-        located = tuple(attrs.evolve(hop, decision=config.places.locate(hop.decision)) for hop in hops)
-        return Explanation(request, located)
+        return Explanation.of(request, trace_call(config, first, infer_call_addresses(request.call(), first)))
 
     def _target(self, case: Case) -> Workload:
         """The destination of a call from outside that does not use a gateway."""
@@ -394,7 +392,7 @@ def _decision_lines(explanation: Explanation) -> tuple[str, ...]:
     """The decisions up to the decisive hop. For an allowed call, only the first hop."""
     hops = explanation.hops
     end = 1 if explanation.served else hops.index(explanation.deciding) + 1
-    return tuple(explanation_text(Explanation(explanation.request, hops[:end])).splitlines()[2:])
+    return tuple(explanation_text(attrs.evolve(explanation, hops=hops[:end])).splitlines()[2:])
 
 
 def _host(case: Case) -> str:

@@ -69,9 +69,7 @@ def test_one_of_several_workloads_that_refuses_is_told() -> None:
     found = explained(ONLY_V2_REFUSES, from_="default/web")
     assert (found.verdict, found.status) == (Verdict.DENY, 403)
     assert str(found.deciding.view) == "sidecar of default/reviews-v2, inbound"
-    assert found.deciding.note == (
-        "this applies to 1 of the 2 workloads behind reviews.default.svc.cluster.local; the others decide differently"
-    )
+    assert [(each.result, each.percent) for each in found.outcomes] == [("deny", 50), ("allow", 50)]
     assert found.reason.startswith(
         "at the sidecar of default/reviews-v2, inbound: AuthorizationPolicy default/nobody has"
     )

@@ -8,7 +8,7 @@ from itertools import product
 import attrs
 import pytest
 
-from meshd.analysis.explain.routing import first_filter_reply
+from meshd.analysis.explain.walk import Walk, build_dry_filters
 from meshd.config.documents.passwords import SitePassword, password_resource
 from meshd.config.documents.publish import Site
 from meshd.control.sources.sidecars.claims import Claim, parse_sites, updated_claims
@@ -16,9 +16,11 @@ from meshd.control.sources.sidecars.passwords import merge_labels
 from meshd.control.sources.sidecars.sites import PublishedSites
 from meshd.errors import ConfigError
 from meshd.net.http.headers import RequestHead
+from meshd.policy.plan import ChainPlan
 from meshd.protocol.messages.builds import BUILD_CREATED
 from meshd.protocol.messages.docker import ContainerService
 from meshd.protocol.snapshot.filters import Scoped
+from meshd.proxy.http.router import not_found
 from meshd.request.exchange import Exchange
 from tests.support.builders.compiled import GATEWAY, compiled
 from tests.support.builders.scopes import HASH
@@ -40,7 +42,8 @@ def closed_urls(entries, urls):
 
     def is_closed(url):
         host, _, path = url.encode().partition(b"/")
-        return first_filter_reply(filters, Exchange(None, RequestHead(b"GET", b"/" + path, host), 0.0), [].append)
+        walk = Walk(Exchange(None, RequestHead(b"GET", b"/" + path, host), 0.0), lambda _head: not_found(""))
+        return walk.follow(ChainPlan(build_dry_filters(filters), ()))
 
     return " ".join(filter(is_closed, urls.split()))
 

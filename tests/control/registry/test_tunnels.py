@@ -6,7 +6,7 @@ import attrs
 import pytest
 import trio
 
-from meshd.analysis.explain.endpoints import is_among
+from meshd.analysis.explain.endpoints import endpoint_names
 from meshd.app.control.tunnels import check_tunnels
 from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.snapshot import compile_snapshot
@@ -70,7 +70,7 @@ async def test_two_homes_may_have_the_same_address(nodes):
     assert instance_id(first.host, first.port) != instance_id(second.host, second.port)
     assert not first.is_addressable
     backends = mesh_of(nodes, "").backends[HOST, "default"][0][1]
-    assert [is_among(each, {first.name}) for each in backends] == [True, False]
+    assert [first.name in endpoint_names(each) for each in backends] == [True, False]
 
 
 async def test_callers_use_only_the_gateways_that_have_the_tunnel(nodes):
