@@ -12,14 +12,13 @@ from __future__ import annotations
 import math
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from functools import cached_property, partial
+from functools import cached_property
 from typing import Final, NamedTuple
 
 import attrs
 
 from meshd.analysis.explain.config import MeshConfiguration
 from meshd.analysis.traffic.changes import ChangedResources
-from meshd.analysis.traffic.expressions import unproven_parts
 from meshd.analysis.traffic.fields import comparing_rules, secret_names_of
 from meshd.analysis.traffic.names import calls_text, destination_name
 from meshd.analysis.traffic.narrowing import Narrowing, group_calls
@@ -219,15 +218,15 @@ class _Judge:
     def add(self, calls: RecordedCalls) -> None:
         """Add the findings about the calls of one kind."""
         try:
-            variants = self.search.variants(calls.kind)
-            parts = unproven_parts(calls.kind, variants, partial(self.search.variant, calls.kind))
-            unproven = next(parts, None) if _has_succeeded(calls.kind) else None
+            variants, unproven = self.search.variants(calls.kind)
         except TimeLimitReached:
             self.findings.left_out.append(calls)
             return
         except ConfigError as error:
             self._add_unevaluated(calls, error.message, matters=self._is_at_stake(calls.kind))
             return
+        if not _has_succeeded(calls.kind):
+            unproven = None
         if consistent := _consistent(variants, calls.kind):
             self._add_effects(calls, consistent, unproven)
         elif not self.are_invented:
@@ -261,7 +260,7 @@ class _Judge:
         results = [(each.request, list(self._effects_of(each, calls))) for each in variants]
         failures = [[each for each in effects if each.fails] for _, effects in results]
         if unproven is not None and (all(failures) or not any(failures)):
-            reason = f"a regular expression compares the {unproven}, whose exact value the record does not have"
+            reason = f"the record does not have the exact {unproven}, and its regular expressions are too complex to try all cases"
             self.findings.doubts.append((_Doubt(reason, GUARD_HINT), calls))
         if all(failures):
             results = _with_least_failure(results, failures)

@@ -1,123 +1,327 @@
-"""Finds the changes whose result depends on regular expressions that meshd can only try with some texts. Pure.
+"""Finds one text for each combination of matches that any text can meet, also for regular expressions. Pure.
 
-Two expressions may agree on all these texts and still differ. That does not matter if no value of the compared part
-makes the call fail, or if the change only admits more values. Otherwise, the result is not proven.
+Two expressions may agree on all samples and still differ, and a route may hide all samples of a later one. So the
+matches become one nondeterministic automaton, and a breadth-first search visits each set of its nodes that a text can
+reach. RE2 tells which bytes each character class has, and the proxy's own matching decides about each found text.
 """
 
 from __future__ import annotations
 
 import re
 import string
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Final
+from collections import deque
+from collections.abc import Iterable, Iterator, Sequence
+from enum import IntEnum, auto
+from functools import cache, lru_cache
+from typing import Final, NamedTuple
 
-from meshd.analysis.protections.examples import MAX_EXAMPLES, regex_examples
-from meshd.analysis.traffic.search import Conditions, Variant
-from meshd.analysis.traffic.simulation import CallOutcome
-from meshd.analysis.traffic.values import ANY_TEXT, Condition, Part, Value, examples, may_match
-from meshd.analysis.traffic.variants import PATH, PossibleRequest, recorded_values
-from meshd.grouping import grouped
-from meshd.masking import MASK
-from meshd.protocol.messages.calls import ANY_PATH, CallKind
-from meshd.protocol.snapshot.matches import PATH_CHARACTERS, MatchKind, StringMatch
-from meshd.telemetry.calls.paths import PLACEHOLDER
+from meshd.errors import ConfigError
+from meshd.protocol.snapshot.matches import MatchKind, StringMatch
+from meshd.protocol.snapshot.regex import full_match
 
-_LITERAL: Final = r"(?:[\w/@:=,;~%-]|\\\W)*"
-_PREFIX: Final = re.compile(rf"\^?{_LITERAL}(?:\.[*+])?\$?")
-_ALTERNATIVES: Final = re.compile(rf"\^?{_LITERAL}(?:(?:\(\?:|[(|)]){_LITERAL})*\$?")
-_SEGMENT: Final = "|".join(map(re.escape, ("[^/]+", "[^/]*", f"[{PATH_CHARACTERS}]+", f"[{PATH_CHARACTERS}/]*", ".*")))
-_TEMPLATE: Final = re.compile(rf"\^?{_LITERAL}(?:(?<=/)(?:{_SEGMENT})(?:/{_LITERAL})?)*\$?")
-_UNUSUAL_TEXT: Final = (string.ascii_letters + string.digits + "-._~!$'()*+,:@") * 16
-"""Few expressions match it, so it shows what happens to the values that none matches."""
+MAX_NODES: Final = 20_000
+"""The size of an automaton. Each character of a match needs about one node."""
+MAX_STATES: Final = 5_000
+"""The states that one search visits, in about half a second. Each expression such as ``.*a.*`` doubles them."""
+MAX_VISITS: Final = 100_000
+"""The visits of one search, which take about a second. It returns to a state for each length up to a minimum one."""
+
+_WORD: Final = (string.ascii_lowercase + string.digits + string.ascii_uppercase + "_").encode()
+_BYTES: Final = bytes(dict.fromkeys((*_WORD, *b"-~@.", *range(255, -1, -1))))
+"""A set of bytes has one bit for each, in this order. Texts use the first possible byte, which no proxy rewrites."""
+_BITS: Final = {byte: 1 << index for index, byte in enumerate(_BYTES)}
+_WORD_BITS: Final = (1 << len(_WORD)) - 1
+_OTHER_BITS: Final = (1 << len(_BYTES)) - 1 - _WORD_BITS
+
+_TOKEN: Final = re.compile(
+    r"""
+    \( (?: \?P?<\w+> | \?[imsU-]*[:)] )?                    # the start of a group, or flags
+    | \[ \^? \]? (?: \[:\^?\w+:\] | \\. | [^]\\] )* \]      # a character class
+    | \\[xpP]\{[^}]*\} | \\x\w\w | \\[pP]\w | \\[0-7]{1,3} | \\.
+    | (?: [*+?] | \{\d+(?:,\d*)?\} ) \??                    # a repetition
+    | .
+    """,
+    re.VERBOSE | re.DOTALL | re.ASCII,
+)
+_FLAGS: Final = re.compile(r"\(\?(?P<set>[imsU]*)-?(?P<cleared>[imsU]*)[:)]")
+_REPETITION: Final = re.compile(r"\{(\d+)(,?)(\d*)\}\??")
+_REPETITIONS: Final = {"*": "{0,}", "+": "{1,}", "?": "{0,1}"}
+_ASSERTIONS: Final = {"^": "^", r"\A": "^", "$": "$", r"\z": "$", r"\b": "b", r"\B": "B"}
+_PATTERNS: Final = {
+    MatchKind.EXACT: "{}",
+    MatchKind.PREFIX: "{}.*",
+    MatchKind.SUFFIX: ".*{}",
+    MatchKind.PRESENT: ".*",
+    MatchKind.NON_EMPTY: ".+",
+    MatchKind.PATH_PREFIX: "{}(/.*)?",
+}
 
 
-def unproven_parts(
-    kind: CallKind, variants: Sequence[Variant], evaluate: Callable[[PossibleRequest], Variant]
-) -> Iterator[Part]:
-    """The parts for which a value that was not tried may give the calls of a kind another result."""
-    old = _by_part((listed for each in variants for listed in each.old_conditions), kind)
-    new = _by_part((listed for each in variants for listed in each.new_conditions), kind)
-    for key in old | new:
-        is_route, part = key
-        before, after = old.get(key, []), new.get(key, [])
-        matches = (match for each in (*before, *after) for match in each.values)
-        if before == after or not any(_is_only_tried(each, part) for each in matches):
+class Texts(NamedTuple):
+    """The texts that match one RE2 expression, but not another one. They must be UTF-8 without line breaks."""
+
+    included: str
+    excluded: str
+
+
+Variable = tuple[Texts, ...]
+"""A place for any of these texts. A search for each of them needs fewer states than one for all."""
+
+
+def distinct_fillings(
+    matches: tuple[StringMatch, ...], pieces: Sequence[str | Variable]
+) -> list[tuple[str, ...]] | None:
+    """Values for the variable pieces of a text, one set for each possible combination of matches.
+
+    Returns:
+        None if there are too many combinations, or if an expression has a syntax that only the proxy reads.
+    """
+    automaton = _automaton_of(matches)
+    if automaton is None:
+        return None
+    fillings: dict[_State, tuple[str, ...]] = {automaton.start: ()}
+    for piece in pieces:
+        if isinstance(piece, str):
+            fillings = {automaton.read(state, piece): filling for state, filling in fillings.items()}
             continue
-        kept = set(before)
-        added = [each for each in after if each not in kept]
-        probes = _refused_probes(part, _probe_values(kind, part, added), variants, evaluate)
-        if not all(_is_harmless(probe, value, before, after, has_order=is_route) for value, probe in probes):
-            yield part
+        longer: dict[_State, tuple[str, ...]] = {}
+        for texts in piece:
+            reached = _search(automaton, tuple(fillings), texts)
+            if reached is None:
+                return None
+            for state, (origin, text) in reached.items():
+                longer.setdefault(state, (*fillings[origin], text))
+        fillings = longer
+    by_matches: dict[int, tuple[str, ...]] = {}
+    for state, filling in fillings.items():
+        by_matches.setdefault(automaton.matched(state), filling)
+    return list(by_matches.values())
 
 
-def _is_harmless(
-    probe: Variant, value: Value, before: Sequence[Condition], after: Sequence[Condition], *, has_order: bool
-) -> bool:
-    """Whether no value that is served now can get the refusal of a probe."""
-    old = set(before)
-    added = [each for each in after if each not in old]
-    if not old.issubset(after) or any(each.is_negated for each in added):
-        return False
-    if _failing(probe.after) > _failing(probe.before):
-        return False
-    if has_order and [each for each in after if each in old] != list(before):
-        # A route that fails as before may now come first, and take values from a working one.
-        return not any(each.holds(value) for each in after)
-    return probe.before == probe.after or not any(each.holds(value) for each in added)
+class _Unsupported(Exception):
+    """An expression is too large, or has an unknown syntax."""
 
 
-def _by_part(lists: Iterable[Conditions], kind: CallKind) -> dict[tuple[bool, Part], list[Condition]]:
-    """Routes and filters have separate groups: a change of one does not concern the expressions of the other."""
-    # Most requests share their lists, which may be long.
-    distinct = {id(each): each for each in lists}.values()
-    conditions = dict.fromkeys(each for listed in distinct for each in listed)
-    return grouped(((is_route, each.part), each) for is_route, each in conditions if _is_open(each, kind))
+class _Group(NamedTuple):
+    alternatives: list[list[_Term]]
 
 
-def _refused_probes(
-    part: Part, values: Iterable[Value], variants: Sequence[Variant], evaluate: Callable[[PossibleRequest], Variant]
-) -> Iterator[tuple[Value, Variant]]:
-    """Requests that fail with the change, and differ only in one part from a request that does not."""
-    known = (each.request.values.get(part) for each in variants if _failing(each.after))
-    tried = dict.fromkeys((*known, *values))
-    served = (each for each in variants if each.after.served)
-    by_rest = grouped((frozenset({**each.request.values, part: None}.items()), _failing(each.after)) for each in served)
-    for rest, shares in by_rest.items():
-        for value in tried:
-            probe = evaluate(PossibleRequest(dict(rest) | {part: value}))
-            if _failing(probe.after) > min(shares):
-                yield value, probe
+class _Repetition(NamedTuple):
+    term: _Term
+    minimum: int
+    maximum: int | None
 
 
-def _failing(outcome: CallOutcome) -> float:
-    return outcome.failing if outcome.served else 100.0
+_Term = int | str | _Group | _Repetition
+"""A number is a set of bytes, and a text is a value of ``_ASSERTIONS``."""
 
 
-def _probe_values(kind: CallKind, part: Part, added: Sequence[Condition]) -> list[Value]:
-    """Values for the added branches and for none. They need not agree with the record."""
-    texts = [next(filter(each.holds, examples(each.values)), ANY_TEXT) for each in added]
-    if part != PATH:
-        return [None, _UNUSUAL_TEXT, *texts]
-    template = f"/{PLACEHOLDER}" if kind.path == ANY_PATH else kind.path
-    # Only an expression can match a path of the kind although its example does not.
-    pairs = zip(added, texts, strict=True)
-    paths = (text for each, text in pairs if _is_only_tried(each.values[0], PATH) and text.startswith("/"))
-    fitting = (each for each in paths if kind.path == ANY_PATH or each.count("/") <= template.count("/"))
-    return [template.replace(PLACEHOLDER, _UNUSUAL_TEXT), *fitting]
+def _pattern_of(match: StringMatch) -> str:
+    """The expression for a match, with a code for each byte outside ASCII."""
+    if match.kind is MatchKind.REGEX:
+        return "".join(chr(byte) if byte < 128 else f"\\x{byte:02x}" for byte in match.value.encode())
+    value = match.value.rstrip("/") if match.kind is MatchKind.PATH_PREFIX else match.value
+    literal = "".join(f"\\x{byte:02x}" for byte in value.encode())
+    return ("(?i)" if match.ignore_case else "") + _PATTERNS[match.kind].format(literal)
 
 
-def _is_open(condition: Condition, kind: CallKind) -> bool:
-    """Whether the record may leave the result of a condition open."""
-    if condition.part != PATH:
-        recorded = recorded_values(kind, condition.part, has_verified_tokens=False)
-        return any(each is None or each == PLACEHOLDER or MASK in each for each in recorded)
-    return PLACEHOLDER in kind.path and may_match(kind.path, condition.values[0])
+def _parse_group(tokens: deque[str], *, ignores_case: bool) -> _Group:
+    """Consumes the tokens up to the end of the group."""
+    alternatives: list[list[_Term]] = [[]]
+    while tokens and (piece := tokens.popleft()) != ")":
+        terms = alternatives[-1]
+        if piece == "|":
+            alternatives.append([])
+        elif piece.startswith("("):
+            inner_case = ignores_case
+            if flags := _FLAGS.fullmatch(piece):
+                inner_case = (ignores_case or "i" in flags["set"]) and "i" not in flags["cleared"]
+            if piece.endswith(")"):
+                ignores_case = inner_case
+            else:
+                terms.append(_parse_group(tokens, ignores_case=inner_case))
+        elif counts := _REPETITION.fullmatch(_REPETITIONS.get(piece[0], piece)):
+            if not terms:
+                raise _Unsupported
+            minimum, comma, maximum = counts.groups()
+            terms[-1] = _Repetition(terms[-1], int(minimum), None if comma and not maximum else int(maximum or minimum))
+        else:
+            terms.append(_ASSERTIONS.get(piece) or _bytes_of(piece, ignores_case=ignores_case))
+    return _Group(alternatives)
 
 
-def _is_only_tried(match: StringMatch, part: Part) -> bool:
-    """Whether a match is an expression that says more than a few texts, a prefix or the template of a path."""
-    if match.kind is not MatchKind.REGEX:
-        return False
-    if _ALTERNATIVES.fullmatch(match.value):
-        return len(regex_examples(match.value)) >= MAX_EXAMPLES
-    return not (_PREFIX.fullmatch(match.value) or (part == PATH and _TEMPLATE.fullmatch(match.value)))
+@lru_cache(maxsize=1024)
+def _bytes_of(character: str, *, ignores_case: bool) -> int:
+    matches = full_match(f"(?i){character}" if ignores_case else character)
+    found = sum(bit for byte, bit in _BITS.items() if matches(bytes([byte])))
+    if not found:
+        raise _Unsupported
+    return found
+
+
+class _Side(IntEnum):
+    """What is on one side of a position in a text."""
+
+    EDGE = auto()
+    WORD = auto()
+    OTHER = auto()
+
+
+class _State(NamedTuple):
+    nodes: int
+    """One bit for each node at which the text has arrived."""
+    last: _Side
+
+
+class _Node(NamedTuple):
+    following: list[int]
+    consumes: int = 0
+    """The bytes with which a text goes on; 0 if it needs none."""
+    assertion: str = ""
+
+
+class _Automaton:
+    """Its first nodes are the ends of its expressions."""
+
+    def __init__(self, patterns: Sequence[str]) -> None:
+        self._nodes = [_Node([]) for _ in patterns]
+        self._ends = (1 << len(patterns)) - 1
+        self._closures: dict[tuple[int, _Side, _Side], int] = {}
+        groups = [_parse_group(deque(_TOKEN.findall(pattern)), ignores_case=False) for pattern in patterns]
+        starts = [self._add_term(group, end) for end, group in enumerate(groups)]
+        self.start = _State(1 << self._add_node(_Node(starts)), _Side.EDGE)
+
+    def _add_node(self, node: _Node) -> int:
+        if len(self._nodes) >= MAX_NODES:
+            raise _Unsupported
+        self._nodes.append(node)
+        return len(self._nodes) - 1
+
+    def _add_term(self, term: _Term, end: int) -> int:
+        """The first node of a term that continues at ``end``."""
+        if isinstance(term, int):
+            return self._add_node(_Node([end], consumes=term))
+        if isinstance(term, str):
+            return self._add_node(_Node([end], assertion=term))
+        if isinstance(term, _Group):
+            return self._add_node(_Node([self._add_terms(terms, end) for terms in term.alternatives]))
+        start = end
+        if term.maximum is None:
+            start = self._add_node(_Node([end]))
+            self._nodes[start].following.append(self._add_term(term.term, start))
+        else:
+            for _ in range(term.maximum - term.minimum):
+                start = self._add_node(_Node([end, self._add_term(term.term, start)]))
+        return self._add_terms([term.term] * term.minimum, start)
+
+    def _add_terms(self, terms: Sequence[_Term], end: int) -> int:
+        for term in reversed(terms):
+            end = self._add_term(term, end)
+        return end
+
+    def matched(self, state: _State) -> int:
+        """One bit for each expression that matches a text which ends in this state."""
+        return self._closure(state, _Side.EDGE) & self._ends
+
+    def read(self, state: _State, text: str) -> _State:
+        """The state after a text."""
+        for byte in text.encode():
+            side = _Side.WORD if byte in _WORD else _Side.OTHER
+            nodes = (self._nodes[index] for index in _indexes(self._closure(state, side)))
+            state = _State(sum({1 << node.following[0] for node in nodes if node.consumes & _BITS[byte]}), side)
+        return state
+
+    def moves(self, state: _State) -> list[tuple[int, _State]]:
+        """All bytes in sets, each with the state after one of them."""
+        moves: list[tuple[int, _State]] = []
+        for side, possible in ((_Side.WORD, _WORD_BITS), (_Side.OTHER, _OTHER_BITS)):
+            by_bytes: dict[int, int] = {}
+            for index in _indexes(self._closure(state, side) & ~self._ends):
+                node = self._nodes[index]
+                if consumed := node.consumes & possible:
+                    by_bytes[consumed] = by_bytes.get(consumed, 0) | 1 << node.following[0]
+            moves += [(consumed, _State(nodes, side)) for consumed, nodes in _divide(possible, by_bytes.items())]
+        return moves
+
+    def _closure(self, state: _State, after: _Side) -> int:
+        """The ends, and the nodes that consume a byte, which a state reaches without one."""
+        reached = 0
+        for index in _indexes(state.nodes):
+            key = (index, state.last, after)
+            if key not in self._closures:
+                self._closures[key] = sum(1 << found for found in self._walk(*key))
+            reached |= self._closures[key]
+        return reached
+
+    def _walk(self, start: int, before: _Side, after: _Side) -> Iterator[int]:
+        is_boundary = (before is _Side.WORD) != (after is _Side.WORD)
+        holds = {"": True, "^": before is _Side.EDGE, "$": after is _Side.EDGE, "b": is_boundary, "B": not is_boundary}
+        pending, seen = [start], {start}
+        while pending:
+            index = pending.pop()
+            node = self._nodes[index]
+            if node.consumes or not node.following:
+                yield index
+            elif holds[node.assertion]:
+                pending += set(node.following) - seen
+                seen.update(node.following)
+
+
+def _indexes(bits: int) -> Iterator[int]:
+    while bits:
+        index = bits.bit_length() - 1
+        yield index
+        bits ^= 1 << index
+
+
+def _divide(possible: int, targets: Iterable[tuple[int, int]]) -> list[tuple[int, int]]:
+    """Divides bytes into sets that do not overlap, each with all nodes to which it leads."""
+    sets = [(possible, 0)]
+    for consumed, nodes in targets:
+        inside = [(part & consumed, known | nodes) for part, known in sets if part & consumed]
+        sets = inside + [(part & ~consumed, known) for part, known in sets if part & ~consumed]
+    return sets
+
+
+@lru_cache(maxsize=32)
+def _automaton_of(matches: tuple[StringMatch, ...]) -> _Automaton | None:
+    try:
+        for match in matches:
+            if match.kind is MatchKind.REGEX:
+                # The parser relies on a valid expression, and nginx also has those of PCRE.
+                full_match(match.value)
+        return _Automaton([_pattern_of(match) for match in matches])
+    except (_Unsupported, ConfigError, RecursionError):
+        return None
+
+
+@lru_cache(maxsize=128)
+def _search(
+    automaton: _Automaton, origins: tuple[_State, ...], texts: Texts
+) -> dict[_State, tuple[_State, str]] | None:
+    """The states after one of some texts, each with its origin and a shortest text. None if there are too many."""
+    limits = _Automaton(texts)
+    limit_moves, moves = cache(limits.moves), cache(automaton.moves)
+    limits_matched = cache(limits.matched)
+    paths = {(limits.start, origin): (origin, b"") for origin in origins}
+    pending = deque(paths)
+    reached: dict[_State, tuple[_State, str]] = {}
+    while pending:
+        limit, state = pair = pending.popleft()
+        origin, text = paths[pair]
+        if limits_matched(limit) == 1:
+            reached.setdefault(state, (origin, text.decode()))
+        steps = [
+            ((common & -common).bit_length() - 1, (next_limit, next_state))
+            for allowed, next_limit in limit_moves(limit)
+            if next_limit.nodes
+            for consumed, next_state in moves(state)
+            if (common := allowed & consumed) and (next_limit, next_state) not in paths
+        ]
+        for index, following in sorted(steps):
+            if following not in paths:
+                paths[following] = origin, text + _BYTES[index : index + 1]
+                pending.append(following)
+        if len(paths) > MAX_VISITS or moves.cache_info().currsize > MAX_STATES:
+            return None
+    return reached

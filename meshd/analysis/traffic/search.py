@@ -10,7 +10,8 @@ import json
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
 from itertools import product
-from typing import Any, Final
+from operator import attrgetter
+from typing import Any, Final, NamedTuple
 
 import attrs
 
@@ -32,7 +33,7 @@ from meshd.analysis.traffic.choices import (
     route_choice,
 )
 from meshd.analysis.traffic.simulation import CallConfiguration, CallOutcome
-from meshd.analysis.traffic.values import Condition, Part, Place, Value, distinct_paths, plain_path
+from meshd.analysis.traffic.values import Classes, Condition, Coverage, Part, Place, Value, distinct_paths
 from meshd.analysis.traffic.variants import (
     HOST,
     LABELS,
@@ -51,16 +52,13 @@ from meshd.protocol.snapshot.chains import select_chain
 from meshd.protocol.snapshot.filters import FilterSpec, HeaderPolicies, InsertedFilter, TokenRequirements, TokenRules
 from meshd.protocol.snapshot.listener import FilterChain, Listener
 from meshd.protocol.snapshot.matches import Direction, MatchKind, StringMatch
-from meshd.protocol.snapshot.route import Route
+from meshd.protocol.snapshot.pcre import needs_pcre
+from meshd.protocol.snapshot.route import Forward, Route
 from meshd.request.exchange import ConnectionInfo, Exchange, namespace_of
 from meshd.telemetry.calls.paths import PLACEHOLDER
 
 _LOOPBACK: Final = ("127.0.0.0/8", "::1/128")
 _TOKEN_PARTS: Final = frozenset({Place.TOKEN, Place.CLAIM})
-
-
-Conditions = tuple[tuple[bool, Condition], ...]
-"""In the order of their rules, each with whether it belongs to a route."""
 
 
 class TimeLimitReached(Exception):
@@ -76,9 +74,20 @@ class Variant:
     after: CallOutcome
     new_checks: tuple[Check, ...]
     """The checks that it must pass with the change, and that do not follow from those without it."""
-    old_conditions: tuple[Conditions, ...]
-    """Those of each proxy on its way."""
-    new_conditions: tuple[Conditions, ...]
+    old_arrivals: Sequence[_Arrival] = attrs.field(repr=False)
+    new_arrivals: Sequence[_Arrival] = attrs.field(repr=False)
+
+    def is_unchanged(self, key: Callable[[_Arrival], object]) -> bool:
+        """Whether something is the same with both configurations, at each proxy on its way."""
+        return list(map(key, self.old_arrivals)) == list(map(key, self.new_arrivals))
+
+
+class Variants(NamedTuple):
+    """At least one request for each pair of results that the calls of a kind may have."""
+
+    found: list[Variant]
+    unproven: Part | None
+    """The part for which a value that was not tried may have another pair."""
 
 
 @attrs.frozen(eq=False)
@@ -86,10 +95,10 @@ class _Rules:
     """The choices of one proxy for the calls of one filter chain and route."""
 
     chain: FilterChain | None
+    routes: Sequence[Route]
     choices: tuple[Choice, ...]
     """Only those with a condition or a check."""
     paths: tuple[StringMatch, ...]
-    route_paths: frozenset[StringMatch]
     hosts: tuple[StringMatch, ...]
     verifies_tokens: bool
     changes_requests: bool
@@ -107,24 +116,26 @@ class _Rules:
         if listener is not None and manager is None:
             choices += _server_name_choices(listener)
         clauses = [clause for choice in choices for branch in choice for clause in branch.clauses]
+        paths = [match for each in clauses for match in each.paths]
+        if pattern := _rewrite_pattern(route):
+            # The paths without a match stay as they are.
+            paths.append(StringMatch(MatchKind.REGEX, f".*(?:{pattern}).*", decoded=needs_pcre(pattern)))
         header_rules = (rule for each in filters if isinstance(each, HeaderPolicies) for rule in each.rules)
         return cls(
             chain,
+            routes,
             tuple(filter(_can_matter, choices)),
-            tuple(dict.fromkeys(match for each in clauses for match in each.paths)),
-            frozenset(_paths_of(choices[0])),
+            tuple(dict.fromkeys(paths)),
             tuple(dict.fromkeys(match for each in clauses for match in each.hosts)),
             any(isinstance(each, TokenRules | TokenRequirements) for each in filters),
             any(map(changes_requests, header_rules)),
         )
 
-    @cached_property
-    def path_conditions(self) -> Conditions:
-        return tuple((each in self.route_paths, Condition(PATH, (each,))) for each in self.paths)
 
-
-def _paths_of(choice: Choice) -> Iterator[StringMatch]:
-    return (match for branch in choice for clause in branch.clauses for match in clause.paths)
+def _rewrite_pattern(route: Route | None) -> str:
+    if route is None or not isinstance(route.action, Forward) or route.action.rewrite.regex is None:
+        return ""
+    return route.action.rewrite.regex[0]
 
 
 def _routes_at(hop: Hop) -> tuple[Sequence[Route], Route | None]:
@@ -173,13 +184,6 @@ class _Arrival:
     """None if the client chooses it."""
     set_headers: frozenset[tuple[str, Value]]
     """The headers that earlier proxies have set or removed."""
-
-    @cached_property
-    def conditions(self) -> Conditions:
-        """The conditions of ``choices``."""
-        branches = (branch for choice in self.choices for branch in choice)
-        listed = ((each.result is not None, clause.conditions) for each in branches for clause in each.clauses)
-        return tuple((is_route, each) for is_route, conditions in listed for each in conditions)
 
     @cached_property
     def checking_choices(self) -> tuple[Choice, ...]:
@@ -256,8 +260,8 @@ class VariantSearch:
     """Equal ones share their cached properties."""
     _complete_checks: dict[object, Check] = attrs.field(factory=dict, init=False)
 
-    def variants(self, kind: CallKind) -> list[Variant]:
-        """At least one request for each pair of results that the calls of a kind may have.
+    def variants(self, kind: CallKind) -> Variants:
+        """The requests of a kind, with their results.
 
         Raises:
             ConfigError: A configuration has too little data about them, or there are too many requests.
@@ -271,47 +275,49 @@ class VariantSearch:
             LABELS: dict.fromkeys(self._caller_labels(kind)),
         }
         variants: list[Variant] = []
+        coverages: set[tuple[Part, Coverage]] = set()
         done: set[tuple[Value, ...]] = set()
         while pending := [each for each in product(*options.values()) if each not in done]:
             for values in pending:
                 done.add(values)
                 start = PossibleRequest({**plain.values, **dict(zip(options, values, strict=True))})
-                found, arrivals = self._variants_of(kind, start)
+                found, arrivals, covered = self._variants_of(kind, start)
+                coverages.update(covered.items())
                 variants += found
                 if len(variants) > MAX_VARIANTS:
                     raise ConfigError(TOO_MANY)
-                if start.path == plain.path:
-                    options[PATH] |= dict.fromkeys(_paths(kind, arrivals))
+                for paths, coverage in _paths(kind, arrivals) if start.path == plain.path else ():
+                    options[PATH] |= dict.fromkeys(paths)
+                    coverages.add((PATH, coverage))
                 options[HOST] |= dict.fromkeys(_hosts(kind, arrivals))
-        return variants
+        return Variants(variants, _unproven_part(variants, coverages))
 
-    def _variants_of(self, kind: CallKind, start: PossibleRequest) -> tuple[list[Variant], list[_Arrival]]:
+    def _variants_of(
+        self, kind: CallKind, start: PossibleRequest
+    ) -> tuple[list[Variant], list[_Arrival], dict[Part, Coverage]]:
         """The requests with one path, host and caller."""
         evaluated: dict[object, Variant] = {}
         arrivals: dict[_Arrival, None] = {}
         choices: dict[Choice, None] = {}
         has_verified_tokens = False
         requests = [start]
+        coverages: dict[Part, Coverage] = {}
         while True:
             variants = []
             for request in requests:
                 key = frozenset(pair for pair in request.values.items() if pair[1] is not None)
                 if key not in evaluated:
-                    evaluated[key], old, new = self._evaluate(kind, request)
-                    has_verified_tokens |= any(each.rules.verifies_tokens for each in old)
-                    arrivals |= dict.fromkeys((*old, *new))
+                    variant = evaluated[key] = self._evaluate(kind, request)
+                    has_verified_tokens |= any(each.rules.verifies_tokens for each in variant.old_arrivals)
+                    arrivals |= dict.fromkeys((*variant.old_arrivals, *variant.new_arrivals))
                 variants.append(attrs.evolve(evaluated[key], request=request))
             count = len(choices)
             choices |= dict.fromkeys(choice for each in arrivals for choice in each.choices)
             if len(choices) == count:
-                return variants, list(arrivals)
-            requests = list(distinct_requests(start, choices, kind, has_verified_tokens=has_verified_tokens))
+                return variants, list(arrivals), coverages
+            requests, coverages = distinct_requests(start, choices, kind, has_verified_tokens=has_verified_tokens)
 
-    def variant(self, kind: CallKind, request: PossibleRequest) -> Variant:
-        """The results of one request. It raises the same errors as ``variants``."""
-        return self._evaluate(kind, request)[0]
-
-    def _evaluate(self, kind: CallKind, request: PossibleRequest) -> tuple[Variant, list[_Arrival], list[_Arrival]]:
+    def _evaluate(self, kind: CallKind, request: PossibleRequest) -> Variant:
         # The caller checks the time before the first request of a kind.
         if self._arrivals and self.is_expired():
             raise TimeLimitReached
@@ -324,8 +330,7 @@ class VariantSearch:
         old, new = ([self._arrival(hop, request) for hop in each.hops if hop.snapshot] for each in (before, after))
         passed, needed = self._checks(self.before, old, request.values), self._checks(self.after, new, request.values)
         new_checks = tuple(each for each in needed if not any(map(each.follows_from, passed)))
-        old_conditions, new_conditions = (tuple(_conditions_of(kind, side)) for side in (old, new))
-        return Variant(request, before, after, new_checks, old_conditions, new_conditions), old, new
+        return Variant(request, before, after, new_checks, old, new)
 
     def _checks(
         self, side: CallConfiguration, arrivals: Iterable[_Arrival], values: Mapping[Part, Value]
@@ -343,7 +348,7 @@ class VariantSearch:
         assert hop.snapshot is not None
         listener = find_listener(hop.snapshot, hop.view.mode, call)
         chain = select_chain(listener, connection_facts(call)) if listener is not None else None
-        key = (id(listener), id(chain), id(routes), route and (route.filters, route.variants))
+        key = (id(listener), id(chain), id(routes), route and (route.filters, route.variants), _rewrite_pattern(route))
         if key not in self._rules:
             self._rules[key] = hop, _Rules.of(listener, chain, routes, route)
         sent, received = dict(request.options.headers), dict(call.headers)
@@ -379,18 +384,26 @@ class VariantSearch:
         return list(by_matches.values())
 
 
-def _conditions_of(kind: CallKind, arrivals: Iterable[_Arrival]) -> Iterator[Conditions]:
-    for each in arrivals:
-        yield each.conditions
-        # Otherwise the record has the path, so the routes of other paths do not matter.
-        if PLACEHOLDER in kind.path:
-            yield each.rules.path_conditions
+def _unproven_part(variants: Sequence[Variant], coverages: Iterable[tuple[Part, Coverage]]) -> Part | None:
+    """A part whose missing classes may have another result with the change."""
+    coverage, part = min(((coverage, part) for part, coverage in coverages), default=(Coverage.ALL, None))
+    if coverage is Coverage.ALL:
+        return None
+    if all(variant.is_unchanged(attrgetter("rules.chain", "rules.routes")) for variant in variants):
+        return None
+    if coverage is Coverage.SOME:
+        return part
+    # A value that meets several matches takes the branch of one of them, which was tried.
+    takes_same_branch = all(variant.is_unchanged(attrgetter("choices", "rules.paths")) for variant in variants)
+    has_failure = any(variant.after.failing or not variant.after.served for variant in variants)
+    return part if has_failure and not takes_same_branch else None
 
 
-def _paths(kind: CallKind, arrivals: Sequence[_Arrival]) -> Iterator[str]:
+def _paths(kind: CallKind, arrivals: Sequence[_Arrival]) -> Iterator[Classes]:
     for path in dict.fromkeys(each.path for each in arrivals) if PLACEHOLDER in kind.path else ():
         matches = dict.fromkeys(match for each in arrivals if each.path == path for match in each.rules.paths)
-        yield from distinct_paths(kind.path, path, tuple(matches)) if matches else [plain_path(kind.path)]
+        if matches:
+            yield distinct_paths(kind.path, path, tuple(matches))
 
 
 def _hosts(kind: CallKind, arrivals: Sequence[_Arrival]) -> Iterator[str]:

@@ -1,32 +1,34 @@
 """The parts of a call that a record may lack, the conditions on them, and values that tell conditions apart. Pure.
 
 A part has endlessly many values, but a few conditions divide them into a few classes. One value stands for each class.
+Samples find the classes of texts, prefixes and suffixes. Regular expressions need the search of ``expressions.py``.
 """
 
 from __future__ import annotations
 
+import re
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from enum import StrEnum
+from enum import IntEnum, StrEnum, auto
 from functools import cached_property, lru_cache, reduce
 from ipaddress import ip_address
-from itertools import accumulate, combinations, islice, product
+from itertools import accumulate, chain, combinations, islice, product, starmap
 from operator import or_
 from typing import Final, NamedTuple
 
 import attrs
 
 from meshd.analysis.protections.examples import match_examples
+from meshd.analysis.traffic.expressions import Texts, Variable, distinct_fillings
 from meshd.analysis.traffic.fields import ISSUER, SUBJECT
-from meshd.errors import ConfigError
 from meshd.masking import MASK
 from meshd.policy.cidr import read_block
 from meshd.protocol.messages.calls import ANY_PATH
 from meshd.protocol.snapshot.claims import SLASH
-from meshd.protocol.snapshot.matches import MatchKind, StringMatch
+from meshd.protocol.snapshot.matches import PATH_CHARACTERS, MatchKind, StringMatch
 from meshd.protocol.snapshot.matching import compile_any
 from meshd.protocol.snapshot.regex import literal_prefix
-from meshd.telemetry.calls.paths import PLACEHOLDER, fold_path, fold_value
+from meshd.telemetry.calls.paths import MAX_SEGMENT_LENGTH, PLACEHOLDER, fold_path, fold_value
 
 ANY_TEXT: Final = "x"
 FOLDED_TEXT: Final = "0"
@@ -41,6 +43,28 @@ _FOLDED_TEXTS: Final = (FOLDED_TEXT, "9876543210" * 7, "0a1b2c3d-0a1b-4c2d-8e3f-
 """One for each form that ``fold_value`` replaces."""
 _OTHER_ADDRESSES: Final = ("192.0.2.1", "2001:db8::1")
 """Source: RFC 5737 and RFC 3849 reserve them for examples."""
+
+
+_HEADER_CHARACTER: Final = r"([ -~]|[\xc3-\xdf][\x80-\xbf]|[\xe1-\xec][\x80-\xbf]{2})"
+_PADDED: Final = " .*|.* "
+_ANY_HEADER: Final = (Texts(f"{_HEADER_CHARACTER}*", _PADDED),)
+_MASKED_HEADER: Final = (Texts(f"{_HEADER_CHARACTER}+", _PADDED),)
+_ANY_PARAMETER: Final = (Texts(f"[{PATH_CHARACTERS}/?]*", ".*&.*"),)
+_ANY_PATH: Final = (Texts(f"/[{PATH_CHARACTERS}/]*", r".*/\.\.?(/.*)?"),)
+
+
+def _folded_texts(character: str) -> Variable:
+    """All texts that ``fold_value`` replaces, and a few more."""
+    with_digits = r"\d+|\d[\d.,:_TZ+-]{2,}|[0-9a-fA-F-]{8,}|[A-Za-z]+[-_:.]?\d{3,}|[\w-]*(\d[\w-]*){4}"
+    return (
+        Texts(rf"({with_digits})(\.[A-Za-z]{{1,5}})?", r"\d{1,2}\.\d{1,2}(\.[A-Za-z]{1,5})?|\D*"),
+        Texts(rf"{character}*", rf"{_PADDED}|[^@%;=,~$!*'()&+{{}}]*"),
+        Texts(rf"{character}{{{MAX_SEGMENT_LENGTH + 1},}}", _PADDED),
+    )
+
+
+FOLDED_HEADER: Final = _folded_texts(_HEADER_CHARACTER)
+FOLDED_SEGMENT: Final = _folded_texts(f"[{PATH_CHARACTERS}]")
 
 
 class Place(StrEnum):
@@ -77,6 +101,22 @@ class Part(NamedTuple):
 TOKEN: Final = Part(Place.TOKEN)
 Value = str | None
 """None: the call does not have the part."""
+
+
+class Coverage(IntEnum):
+    """Which classes have a value, the best last."""
+
+    SOME = auto()
+    EACH_MATCH = auto()
+    """Each match has a value that meets no other one, but their combinations are missing."""
+    ALL = auto()
+
+
+class Classes(NamedTuple):
+    """One value for each class that was found."""
+
+    values: tuple[Value, ...]
+    coverage: Coverage = Coverage.ALL
 
 
 @attrs.frozen(cache_hash=True)
@@ -144,7 +184,7 @@ def token_of(issuer: str, subject: str) -> str:
 
 
 @lru_cache(maxsize=256)
-def distinct_values(part: Part, conditions: tuple[Condition, ...], recorded: tuple[Value, ...]) -> tuple[Value, ...]:
+def distinct_values(part: Part, conditions: tuple[Condition, ...], recorded: tuple[Value, ...]) -> Classes:
     """One value for each class that agrees with the record. The first one assumes the least.
 
     Args:
@@ -154,19 +194,20 @@ def distinct_values(part: Part, conditions: tuple[Condition, ...], recorded: tup
     """
     matches = [match for each in conditions for match in each.values]
     candidates: Iterable[Value]
+    coverage = Coverage.ALL
     if part.place in ADDRESSES:
         candidates = _addresses(each.value for each in matches)
     elif part == TOKEN:
-        candidates = _tokens(conditions, *recorded)
+        candidates, coverage = _tokens(conditions, *recorded)
     elif part.place is Place.TOKEN_PLACE:
         candidates = [each.value for each in matches]
     else:
-        candidates = _texts(matches, recorded[0])
+        candidates, coverage = _texts(part.place, matches, recorded[0])
         if part.place is Place.CLAIM and recorded[0] is None:
             members = _one_of_each_class(candidates, conditions)[1:]
             pairs = islice(combinations(filter(None, members), 2), MAX_PAIRS)
             candidates = [*candidates, *map(LIST_SEPARATOR.join, pairs)]
-    return _one_of_each_class(candidates, conditions)
+    return Classes(_one_of_each_class(candidates, conditions), coverage)
 
 
 def _one_of_each_class(candidates: Iterable[Value], conditions: Sequence[Condition]) -> tuple[Value, ...]:
@@ -213,30 +254,56 @@ def _addresses(blocks: Iterable[str]) -> Iterator[str]:
             yield str(last + 1)
 
 
-def _tokens(conditions: Sequence[Condition], issuer: Value, subject: Value) -> Iterator[Value]:
-    if not issuer:
-        yield None
+def _tokens(conditions: Sequence[Condition], issuer: Value, subject: Value) -> Classes:
     if issuer == "":
-        return
+        return Classes((None,))
     principals = [match for each in conditions if not each.claim for match in each.values]
     named = [token_claims(each) for each in examples(principals)]
-    values = {}
+    claims = []
     for claim, recorded in ((ISSUER, issuer), (SUBJECT, subject or None)):
         matches = [match for each in conditions if each.claim == claim for match in each.values]
         matches += exactly(dict.fromkeys(each[claim] for each in named))
-        values[claim] = [each for each in _texts(matches, recorded) if each]
-    for pair in product(values[ISSUER], values[SUBJECT]):
-        yield token_of(*pair)
+        claims.append(_texts(Place.CLAIM, matches, recorded))
+    issuers, subjects = (filter(None, each.values) for each in claims)
+    tokens = tuple(starmap(token_of, product(issuers, subjects)))
+    return Classes(tokens if issuer else (None, *tokens), min(each.coverage for each in claims))
 
 
-def _texts(matches: Sequence[StringMatch], recorded: Value) -> list[Value]:
+def _texts(place: Place, matches: Sequence[StringMatch], recorded: Value) -> Classes:
+    samples: list[Value]
+    variable: Variable
     if recorded is None:
-        return [None, ANY_TEXT, *examples(matches)]
-    if MASK in recorded:
-        return [ANY_TEXT, *filter(None, examples(matches))]
-    if recorded == PLACEHOLDER:
-        return [*_FOLDED_TEXTS, *(folded for each in examples(matches) for folded in _folded_forms(each))]
-    return [recorded or None]
+        samples = [None, ANY_TEXT, *examples(matches)]
+        variable = _ANY_PARAMETER if place is Place.QUERY else _ANY_HEADER
+    elif MASK in recorded:
+        samples, variable = [ANY_TEXT, *filter(None, examples(matches))], _MASKED_HEADER
+    elif recorded == PLACEHOLDER:
+        samples = [*_FOLDED_TEXTS, *(folded for each in examples(matches) for folded in _folded_forms(each))]
+        variable = FOLDED_HEADER
+    else:
+        return Classes((recorded or None,))
+    fillings, coverage = _search_expressions(matches, [variable], filter(None, samples))
+    return Classes((*samples, *(text for (text,) in fillings)), coverage)
+
+
+def _search_expressions(
+    matches: Sequence[StringMatch], pieces: Sequence[str | Variable], samples: Iterable[str]
+) -> tuple[list[tuple[str, ...]], Coverage]:
+    """The values for the variable pieces of a text that samples may miss, and which classes then have one."""
+    distinct = tuple(dict.fromkeys(matches))
+    if not any(match.kind is MatchKind.REGEX for match in distinct):
+        return [], Coverage.ALL
+    fillings = distinct_fillings(distinct, pieces)
+    if fillings is not None:
+        return fillings, Coverage.ALL
+    tests = [_compiled(match) for match in distinct if match.kind is not MatchKind.EXACT]
+    met = {frozenset(test for test in tests if test(sample.encode())) for sample in set(samples)}
+    # A match such as the prefix "/" meets each sample.
+    always = frozenset(tests).intersection(*met)
+    has_each = always in met and all(always | {test} in met for test in tests)
+    # Samples that all meet an expression say nothing about the texts that do not.
+    is_constant = any(_compiled(match) in always for match in distinct if match.kind is MatchKind.REGEX)
+    return [], Coverage.EACH_MATCH if has_each and not is_constant else Coverage.SOME
 
 
 @lru_cache(maxsize=4096)
@@ -259,7 +326,6 @@ def examples(matches: Sequence[StringMatch]) -> Iterator[str]:
 
 @lru_cache(maxsize=4096)
 def _examples_of(match: StringMatch) -> tuple[str, ...]:
-    """Raises ConfigError if no text is found for an expression."""
     if match.kind is MatchKind.EXACT:
         return (match.value, match.value.swapcase()) if match.ignore_case else (match.value,)
     texts = dict.fromkeys(each for filler in _FILLERS for each in match_examples(match, filler))
@@ -267,9 +333,6 @@ def _examples_of(match: StringMatch) -> tuple[str, ...]:
     tried = [text + ending for ending in endings for text in texts]
     if match.kind is MatchKind.REGEX:
         tried += [text + text[-1:] * count for text in texts for count in (1, 40)]
-        matches = _compiled(match)
-        if not any(matches(each.encode()) for each in tried):
-            raise ConfigError("meshd finds no text that matches a regular expression of the rules")
     return tuple(dict.fromkeys(tried))
 
 
@@ -281,7 +344,7 @@ def plain_path(folded: str) -> str:
 
 
 @lru_cache(maxsize=1024)
-def distinct_paths(folded: str, arrived: str, matches: tuple[StringMatch, ...]) -> tuple[str, ...]:
+def distinct_paths(folded: str, arrived: str, matches: tuple[StringMatch, ...]) -> Classes:
     """One path for each class that a record shows as ``folded``.
 
     Args:
@@ -290,18 +353,25 @@ def distinct_paths(folded: str, arrived: str, matches: tuple[StringMatch, ...]) 
         matches: The conditions on paths.
     """
     if folded == ANY_PATH:
-        pairs = [(each, each) for each in ("/", "/other", *examples(matches)) if each.startswith("/")]
+        paths = [each for each in ("/", "/other", *examples(matches)) if each.startswith("/")]
+        found, coverage = _search_expressions(matches, [_ANY_PATH], paths)
+        pairs = [(each, each) for each in chain(paths, *found)]
     else:
-        template = _with_placeholders(arrived, folded.count(PLACEHOLDER))
+        count = folded.count(PLACEHOLDER)
+        template = _with_placeholders(arrived, count)
         matches = tuple(each for each in matches if may_match(template, each))
-        fillings = dict.fromkeys(_fillings(template.split("/"), folded.count(PLACEHOLDER), matches))
+        samples = dict.fromkeys(_fillings(template.split("/"), count, matches))
+        fillings = [each for each in samples if fold_path(_filled(folded, each)) == folded]
+        pieces = [FOLDED_SEGMENT if each == PLACEHOLDER else each for each in re.split("(/)", template)]
+        found, coverage = _search_expressions(matches, pieces, (_filled(template, each) for each in fillings))
+        # A rewrite may have removed the first variable segments.
+        fillings += [(FOLDED_TEXT,) * (count - len(each)) + each for each in found]
         pairs = [(_filled(folded, each), _filled(template, each)) for each in fillings]
     tests = list(map(_compiled, matches))
     by_results: dict[object, str] = {}
     for path, compared in pairs:
-        if folded in {ANY_PATH, fold_path(path)}:
-            by_results.setdefault(tuple(bool(test(compared.encode())) for test in tests), path)
-    return tuple(by_results.values())
+        by_results.setdefault(tuple(bool(test(compared.encode())) for test in tests), path)
+    return Classes(tuple(by_results.values()), coverage)
 
 
 @lru_cache(maxsize=4096)

@@ -8,7 +8,7 @@ each combination of values.
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
 import attrs
@@ -22,6 +22,7 @@ from meshd.analysis.traffic.values import (
     LIST_SEPARATOR,
     TOKEN,
     Condition,
+    Coverage,
     Part,
     Place,
     Value,
@@ -168,8 +169,8 @@ class _Clauses:
 
 def distinct_requests(
     start: PossibleRequest, choices: Iterable[Choice], kind: CallKind, *, has_verified_tokens: bool
-) -> Iterator[PossibleRequest]:
-    """One request for each possible combination of branches.
+) -> tuple[list[PossibleRequest], dict[Part, Coverage]]:
+    """One request for each possible combination of branches, and how well their values cover each part.
 
     Args:
         start: Has the values that no condition compares.
@@ -189,11 +190,12 @@ def distinct_requests(
     requests: dict[tuple[int, bool], dict[Part, Value]] = {(sum(clauses.conditions), False): dict(start.values)}
     last_parts = {bit: part for part in parts for bit, _ in uses[part]}
     undecided = sum(last_parts)
+    coverages = {}
     for part in parts:
         undecided -= sum({bit for bit, _ in uses[part] if last_parts[bit] == part})
         conditions = tuple(dict.fromkeys(each for _, each in uses[part]))
         recorded = recorded_values(kind, part, has_verified_tokens=has_verified_tokens)
-        values = distinct_values(part, conditions, recorded)
+        values, coverages[part] = distinct_values(part, conditions, recorded)
         failed = dict(zip((None, *values), map(failed_bits(uses[part]), (None, *values)), strict=True))
         longer: dict[tuple[int, bool], dict[Part, Value]] = {}
         for (possible, has_token), request in requests.items():
@@ -205,4 +207,4 @@ def distinct_requests(
             if len(longer) > MAX_VARIANTS:
                 raise ConfigError(TOO_MANY)
         requests = longer
-    return map(PossibleRequest, requests.values())
+    return list(map(PossibleRequest, requests.values())), coverages

@@ -113,6 +113,21 @@ def by_expression(*patterns: str, field: str = "headers: {x-tenant: %s}", last: 
 
 
 by_path = partial(by_expression, field="uri: %s")
+REFUSAL = "directResponse: {status: 403}"
+BOT = "(?i)[a-z]*bot[a-z0-9]*"
+MANY = [f".*{word}.*" for word in ("ann", "ben", "eve", "ida", "joe", "kim", "leo", "max", "ned", "pam", "sue", "zoe")]
+
+
+def refusing(text: str) -> str:
+    """The same routes, but the last one with an expression refuses."""
+    return REFUSAL.join(text.rsplit(V1, 1))
+
+
+def rewriting(pattern: str) -> str:
+    rewrite = f"rewrite: {{uriRegexRewrite: {{match: '{pattern}', rewrite: /new}}}}"
+    return joined(routes(f"[{{{rewrite}, {V1}}}]"), allow(operation("paths", "/new")))
+
+
 TENANT = when("request.headers[x-tenant]", "acme")
 OTHER_TENANT = when("request.headers[x-tenant]", "acme", field="notValues")
 GROUP = when("request.auth.claims[groups]", "staff")
@@ -158,6 +173,23 @@ CASES = {
     "an expression for a path before a default": (by_path("/reviews/[0-9]+", last=V2), by_path("/reviews/[0-9]{1,99}", last=V2), "passes"),
     "an expression for other paths": (by_path("/reviews/[0-9]+", "/a/[0-9]+"), by_path("/reviews/[0-9]+", "/a/[0-8]+"), "passes"),
     "a policy beside an expression": (joined(by_path("/reviews/[0-9]+"), allow(operation("paths", "/*"))), joined(by_path("/reviews/[0-9]+"), allow(operation("paths", "/reviews/{*}"))), "passes"),
+    "a refusal behind a similar expression": (by_expression("[a-z]+", last=V2), refusing(by_expression("[a-z]+", BOT, last=V2)), "unknown"),
+    "a refusal behind a wider expression": (by_expression("\\w+", last=V2), refusing(by_expression("\\w+", BOT, last=V2)), "passes"),
+    "a working route behind a similar expression": (by_expression("[a-z]+", last=V2), by_expression("[a-z]+", BOT, last=V2), "passes"),
+    "a hidden route that begins to refuse": (by_expression("[a-z]+", BOT), refusing(by_expression("[a-z]+", BOT)), "unknown"),
+    "a removed route that has hidden a refusal": (refusing(by_expression("[a-z]+", "[a-z]{7}", BOT, last=V2)), refusing(by_expression("[a-z]{1,60}", BOT, last=V2)), "unknown"),
+    "a default that begins to refuse": (by_expression("|.{0,8}|.{20,}", last=V2), by_expression("|.{0,8}|.{20,}", last=REFUSAL).replace("[{match", f"[{{match: [{{withoutHeaders: {{x-tenant: {{}}}}}}], {V1}}}, {{match"), "unknown"),
+    "a hidden refusal for a parameter": (by_expression("[a-z]+", field="queryParams: {q: %s}", last=V2), refusing(by_expression("[a-z]+", BOT, field="queryParams: {q: %s}", last=V2)), "unknown"),
+    "a hidden refusal for a segment": (by_path("/reviews/[a-z0-9]+", last=V2), refusing(by_path("/reviews/[a-z0-9]+", "(?i)/reviews/b[0-9]{3}", last=V2)), "unknown"),
+    "a refusal for names in the place of a segment": ("", refusing(by_path("/reviews/(?i:admin|v[0-9]|1\\.0|[a-z]{3,20})", last=V2)), "passes"),
+    "an equal expression": (by_expression("[0-9]+"), by_expression("^\\d\\d*$"), "passes"),
+    "a wider expression": (by_expression("[a-z]+"), by_expression("(?i)[a-z0-9]+"), "passes"),
+    "another word": (by_expression(".*\\bbot\\b.*"), by_expression(".*\\b(bot|spider)\\b.*"), "passes"),
+    "a narrower rewrite": (rewriting("^/reviews/.*"), rewriting("^/reviews/[0-9]{1,3}$"), "unknown"),
+    "an equal rewrite": (rewriting("^/reviews/.*"), rewriting("^/reviews/[^/]+"), "passes"),
+    "too many working expressions": (by_expression(*MANY[1:], last=V2), by_expression(*MANY, last=V2), "passes"),
+    "too many expressions with a refusal": (refusing(by_expression(*MANY, last=V2)), refusing(by_expression(*MANY[:-1], "zed", last=V2)).replace("zed", ".*zoe.+"), "unknown"),
+    "a quoted text": (by_expression("[a-z]+", last=V2), refusing(by_expression("[a-z]+", "(?i)\\Qbot\\E", last=V2)), "unknown"),
     "labels of callers": (SECOND_CALLER, joined(SECOND_CALLER, routes(f"[{{match: [{{sourceLabels: {{version: v2}}}}], {V1}}}, {{{MISSING}}}]")), "unknown"),
     "a timeout among the durations": ("", routes(f"[{{timeout: 0.09s, {V1}}}]"), "unknown"),
     "addresses": ("", deny(source("ipBlocks", "10.0.0.0/8")), "unknown"),
@@ -208,6 +240,9 @@ OTHER_KINDS = {
     "a folded header is no name": ("", allow(TENANT), "fails", FOLDED),
     "an expression for a masked header": ("", by_expression("[^z]+"), "unknown", SECRET),
     "an expression for a recorded header": (by_expression("[a-z]+"), by_expression("[a-z]{1,50}"), "passes", attrs.evolve(GET, headers=(("x-tenant", "acme"),))),
+    "a hidden refusal for a masked header": (by_expression("[a-z]+", last=V2), refusing(by_expression("[a-z]+", BOT, last=V2)), "unknown", SECRET),
+    "a hidden refusal for a folded header": (by_expression("[a-z0-9]+", last=V2), refusing(by_expression("[a-z0-9]+", BOT, last=V2)), "unknown", FOLDED),
+    "a hidden refusal for any path": (by_path("/[a-z]+", last=V2), refusing(by_path("/[a-z]+", f"/{BOT}", last=V2)), "unknown", attrs.evolve(GET, path="*")),
     "too many paths": ("", deny(operation("paths", "/admin")), "unknown", attrs.evolve(GET, path="*")),
     "addresses of connections": ("", deny(source("remoteIpBlocks", "10.0.0.0/8")), "unknown", CallKind(HOST, 5432, PAGE)),
     "addresses at a gateway": (INGRESS, at_door(allow(source("remoteIpBlocks", "10.0.0.0/8"))), "unknown", AT_DOOR),
@@ -341,7 +376,7 @@ def assert_agrees_with_brute_force(old: str, new: str) -> None:
     expected = outcomes_by_brute_force(search, old + new)
     change = f"{old}\n=====\n{new}"
     # Most lost requests do not change the result, so the test compares all pairs of outcomes.
-    assert summarized((each.before, each.after) for each in search.variants(GET)) >= expected, change
+    assert summarized((each.before, each.after) for each in search.variants(GET).found) >= expected, change
     if served := {is_served for (was_served, *_), (is_served, *_) in expected if was_served}:
         result = "unknown" if len(served) == 2 else "passes" if True in served else "fails"
         assert result_of(compared(old, new)) == result, change
