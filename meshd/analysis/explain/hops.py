@@ -56,7 +56,7 @@ from meshd.analysis.explain.first_hop import (
     map_gateway_service_port,
     map_listen_port,
 )
-from meshd.analysis.explain.hosts import plain_http_host, resolve_call_address, unknown_host_reason
+from meshd.analysis.explain.hosts import plain_http_host, resolve_call_address, unknown_host
 from meshd.analysis.explain.live_state import (
     reject_banned_client,
     unlisted_ejections_text,
@@ -356,11 +356,11 @@ def _hop_of(
     decision = with_excluded_localities(config, scope, with_unusable_certificates(config, scope, decision))
     decision = with_endpoint_networks(config, decision)
     decision = with_rollout(config, proxy.mode, scope, with_ejections(config, proxy.mode, scope, decision))
-    missing = unknown_host_reason(config, proxy, call, decision)
+    missing = unknown_host(config, proxy, call, decision)
     assumed = assumed_certificate(config, scope, decision)
-    notes = (*proxy.notes, *filter(None, (missing, assumed, unlisted_ejections_text(config, scope))))
+    notes = (*proxy.notes, *filter(None, (missing.reason, assumed, unlisted_ejections_text(config, scope))))
     decision = reject_banned_client(config, proxy, call, with_responsible_resources(config, proxy, call, decision))
-    hop = Hop(proxy, call, decision, notes, config.snapshot(scope))
+    hop = Hop(proxy, call, decision, notes, config.snapshot(scope), unknown_next=missing.unknown)
     return hop if proxy.mode is Direction.INBOUND else _with_automatic_tls(config, hop)
 
 

@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, NamedTuple
 
 import attrs
 
+from meshd.analysis.analyzers.typos import Names
 from meshd.analysis.explain.config import MeshConfiguration
 from meshd.analysis.explain.decision import Decision
 from meshd.analysis.explain.first_hop import DecidingProxy
 from meshd.analysis.explain.request import Call, Protocol, Tls
 from meshd.config.model.discovery.services import Protocol as PortProtocol
 from meshd.config.model.discovery.services import Service, hidden_host_reason
-from meshd.config.model.hosts import covers, domains, is_ip
+from meshd.config.model.hosts import DOMAIN, covers, domains, is_ip
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.net.address import is_ip_literal
 from meshd.protocol.snapshot.addresses import VIRTUAL_PREFIX, first_clusters, needs_virtual
@@ -26,6 +27,7 @@ from meshd.protocol.snapshot.names import (
     PASSTHROUGH,
 )
 from meshd.text import similar_names
+from meshd.unknown import Unknown
 
 
 def has_host_name(service: Service, name: str, proxy: DecidingProxy) -> bool:
@@ -103,28 +105,55 @@ def _service_address(config: MeshConfiguration, call: Call, service: Service) ->
 
 FALLBACK_NAMES: Final = frozenset({PASSTHROUGH, BLACK_HOLE, DYNAMIC_DNS, ALLOW_ANY, BLOCK_ALL, ALLOW_ANY_DYNAMIC_DNS})
 """The clusters and virtual hosts for calls to unknown hosts."""
+MIN_SIMILARITY: Final = 0.75
 
 
-def unknown_host_reason(config: MeshConfiguration, proxy: DecidingProxy, call: Call, decision: Decision) -> str:
-    """Why a sidecar does not know the host of a call; "" if it does."""
+class UnknownHost(NamedTuple):
+    """Why a sidecar does not know the host of a call."""
+
+    reason: str = ""
+    hint: str = ""
+    """What to correct if the call seems to be meant for a service of the mesh; "" for a host outside of it."""
+
+    @property
+    def unknown(self) -> Unknown | None:
+        """A sidecar forwards such a call unchanged, and no resource tells who gets it."""
+        return Unknown(self.reason, self.hint) if self.hint else None
+
+
+def unknown_host(config: MeshConfiguration, proxy: DecidingProxy, call: Call, decision: Decision) -> UnknownHost:
+    """Why a sidecar does not know the host of a call; without a reason if it does."""
     if proxy.mode is not Direction.OUTBOUND or not {decision.cluster, decision.virtual_host} & FALLBACK_NAMES:
-        return ""
+        return UnknownHost()
     if is_ip_literal(call.host):
-        return ""
-    services = [each for each in config.mesh.services if has_host_name(each, call.host, proxy)]
+        return UnknownHost()
+    host = call.host.lower().removesuffix(".")
+    services = [each for each in config.mesh.services if has_host_name(each, host, proxy)]
     if not services:
-        names = sorted(
-            {_qualified_name(each) for each in config.mesh.services if _local_name(each) == call.host.lower()}
-        )
-        if names:
-            namespace = proxy.scope.namespace
-            return f"in the namespace {namespace}, the name of the service {call.host} is {' or '.join(names)}"
-        hint = "" if config.complete else ": if another file defines it, pass that file with --file"
-        return f"no Service or ServiceEntry has the host {call.host}{_similar_service(config, call.host)}{hint}"
+        return _missing_service(config, host, proxy.scope.namespace)
     ports = sorted({port.number for service in services for port in service.ports})
-    if call.port not in ports:
-        return f"{services[0].host} has no port {call.port}" + (f", only {', '.join(map(str, ports))}" if ports else "")
-    return _unused_reason(config, proxy, services[0])
+    if call.port in ports:
+        found = _unused_service(config, proxy, services[0])
+    else:
+        others = f", only {', '.join(map(str, ports))}" if ports else ""
+        reason = f"{services[0].host} has no port {call.port}{others}"
+        found = UnknownHost(reason, "write one of its ports in the URL, or add the port to the service")
+    # A host outside the mesh also serves the calls that its ServiceEntry does not cover.
+    return UnknownHost(found.reason) if all(service.external for service in services) else found
+
+
+def _missing_service(config: MeshConfiguration, host: str, namespace: str) -> UnknownHost:
+    if names := sorted({_qualified_name(each) for each in config.mesh.services if _local_name(each) == host}):
+        reason = f"in the namespace {namespace}, the name of the service {host} is {' or '.join(names)}"
+        return UnknownHost(reason, "write that name in the URL")
+    reason = f"no Service or ServiceEntry has the host {host}"
+    if similar := _similar_host(config, host):
+        reason += f", but there is {similar}"
+    if not config.complete:
+        reason += ": if another file defines it, pass that file with --file"
+    if similar or host.endswith((".svc", f".svc.{DOMAIN}")):
+        return UnknownHost(reason, "correct the host, or add a ServiceEntry if it is outside the mesh")
+    return UnknownHost(reason)
 
 
 def _local_name(service: Service) -> str:
@@ -136,28 +165,41 @@ def _qualified_name(service: Service) -> str:
     return service.host.lower().partition(".svc.")[0]
 
 
-def _similar_service(config: MeshConfiguration, host: str) -> str:
-    names = {
-        name: None for each in config.mesh.services for name in (each.name, f"{each.name}.{each.namespace}", each.host)
-    }
-    similar = similar_names(host, names, cutoff=0.75)
-    return f", but there is {similar[0]}" if similar else ""
+def _similar_host(config: MeshConfiguration, host: str) -> str:
+    """The name of a service that an unknown host may mean; "" if there is none."""
+    names = config.cached(_host_names)
+    if misspelt := names.misspelt_as(host):
+        return misspelt
+    name, _, namespace = host.removesuffix(f".{DOMAIN}").removesuffix(".svc").partition(".")
+    own = [each for each in config.mesh.services if each.host.endswith(f".svc.{DOMAIN}")]
+    if namespace and not any(each.namespace == namespace for each in own):
+        # Public domains often resemble each other and the names of services, so only a typo counts for them.
+        return ""
+    by_name = {_local_name(each): each for each in sorted(own, key=lambda each: each.namespace == namespace)}
+    for similar in similar_names(name, by_name, cutoff=MIN_SIMILARITY):
+        return _qualified_name(by_name[similar]) if namespace else similar
+    return ""
 
 
-def _unused_reason(config: MeshConfiguration, proxy: DecidingProxy, service: Service) -> str:
+def _host_names(config: MeshConfiguration) -> Names:
+    return Names(name for service in config.mesh.services for name in domains(service.host, service.namespace))
+
+
+def _unused_service(config: MeshConfiguration, proxy: DecidingProxy, service: Service) -> UnknownHost:
     """Why an existing service does not take part in the decision."""
     namespace = proxy.scope.namespace
     if hidden := hidden_host_reason((service,), namespace, config.mesh.config.defaultServiceExportTo):
-        return hidden
+        return UnknownHost(hidden, "export the service to the namespace of the caller")
     view = config.view(proxy.scope)
     sidecar = view.sidecar
     # A sidecar also knows the destinations of its routes, but its application cannot call them by their own names.
     outside = service.host not in view.services or not service.headless
     if outside and sidecar is not None and sidecar.sidecar is not None:
-        return f"{service.host} is not visible here, because no egress host of {sidecar.sidecar} includes it"
+        reason = f"{service.host} is not visible here, because no egress host of {sidecar.sidecar} includes it"
+        return UnknownHost(reason, "add it to the egress hosts")
     if service.headless and not any(backends for _, backends in config.mesh.backends[service.host, service.namespace]):
-        return (
+        return UnknownHost(
             f"{service.host} is headless: proxies use the addresses of its workloads, and this configuration "
             "contains none; a running control plane knows them"
         )
-    return ""
+    return UnknownHost()

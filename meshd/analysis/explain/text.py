@@ -180,7 +180,8 @@ def _verdict_text(explanation: Explanation, style: TextStyle) -> str:
 
 def _summary_sentence(explanation: Explanation) -> str:
     outcome = printable(explanation.reason) or _result_text(explanation)
-    return f"{outcome}, if the unchecked steps allow it" if explanation.served and explanation.unknown else outcome
+    has_unchecked_steps = explanation.served and explanation.unknown and explanation.destination not in SPECIAL
+    return f"{outcome}, if the unchecked steps allow it" if has_unchecked_steps else outcome
 
 
 def _result_text(explanation: Explanation) -> str:
