@@ -3,8 +3,9 @@
 import * as address from "./address.js";
 import { field, isEditing, requestForm } from "./controls.js";
 import { h, named } from "./dom.js";
-import { readable, sentence, withCommand } from "./format.js";
+import { percent, readable, sentence, withCommand } from "./format.js";
 import { heading, partial, prose, resultTime, unknown } from "./parts.js";
+import { table } from "./table.js";
 
 const METHODS = ["GET", "POST", "PUT", "PATCH", "DELETE", "HEAD", "OPTIONS"];
 const VERDICTS = {
@@ -102,17 +103,36 @@ function explanationView({ served, explanation, rows }) {
   const outcome = h("p", {}, prose(sentence(advice(rows.outcome))));
   // A response that the configuration intends is still an error for the caller.
   const aborts = [explanation, ...(explanation.next ?? [])].some((hop) => hop.fault?.abort?.percent > 0);
+  const outcomes = rows.outcomes ?? [];
+  const share = outcomes.filter((row) => row.result === outcomes[0].result).reduce((sum, row) => sum + row.percent, 0);
+  const part = !served && share > 0 && ` in ${percent(share / 100)} of the cases`;
   const state = !served || status >= 500 ? "bad" : aborts || status >= 400 ? "fair" : "good";
   const title = served && aborts ? "A fault is injected" : (VERDICTS[verdict] ?? verdict);
   return [
     reasons.length
       ? unknown("meshd cannot tell whether the request is served", reasons.map(({ missing, hint }) => ({ missing, hint: advice(hint) })), outcome)
-      : h(`section.card.finding.${state}`, {}, h("h2", {}, title, status > 0 && ` (${status})`), outcome, !served && h("p.hint", {}, "Decided by the ", named(decider), ".")),
+      : h(`section.card.finding.${state}`, {}, h("h2", {}, title, status > 0 && ` (${status})`, part), outcome, !served && h("p.hint", {}, "Decided by the ", named(decider), ".")),
+    outcomes.length > 0 && outcomeTable(outcomes),
     h("ol.way", {}, rows.hops.map((hop, at) => h("li.card", {},
       h("h2", {}, `${at + 1}. `, named(hop.proxy)),
       hop.notes.map((note) => h("p.hint", {}, prose(advice(note)))),
       h("ul.steps", {}, hop.lines.map(line))))),
   ];
+}
+
+const outcomeTable = (rows) => table({
+  name: "Outcomes", rows, sortable: false, key: (row) => `${row.result} ${row.text}`,
+  columns: [
+    ["Result", (row) => h(`span.${outcomeState(row)}`, {}, row.result)],
+    ["#Share", (row) => percent(row.percent / 100)],
+    ["Where", (row) => prose(readable(row.text))],
+  ],
+  notes: [h("p.hint", {}, "The steps below lead to the first outcome.")],
+});
+
+function outcomeState({ result, served }) {
+  if (!served) return "bad";
+  return result === "allow" ? "good" : "fair";
 }
 
 const MARKS = { ">": ["chosen", "decides"], "-": ["passed", "does not match"], "?": ["seen", "not checked"], "": ["seen"] };
