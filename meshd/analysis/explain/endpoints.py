@@ -51,7 +51,7 @@ def locality_preferences(cluster: Cluster, endpoints: Sequence[Endpoint]) -> tup
     if cluster.zones is None and not any(each.priority or each.locality_weight for each in endpoints):
         return ()
     groups = grouped(((each.priority, each.locality), each) for each in endpoints)
-    first = next(locality for priority, locality in sorted(groups) if not priority)
+    _, first = min(groups)
     detection = cluster.outlier_detection
     # With few endpoints, a small maxEjectionPercent never allows an ejection.
     ejects = detection is not None and len(endpoints) * detection.max_ejection_percent >= 100

@@ -26,7 +26,8 @@ from meshd.caches import put_or_reset
 from meshd.errors import ProtocolError
 from meshd.net.abc import TlsInfo
 from meshd.net.address import Address
-from meshd.net.http.headers import Headers, RequestHead, ResponseHead, is_grpc
+from meshd.net.http.h1.parser import parse_ordinary_request, parse_request_with_h11
+from meshd.net.http.headers import Headers, RequestHead, ResponseHead
 from meshd.net.http.paths import normalizer
 from meshd.policy.chain import build_connection_filters
 from meshd.policy.cors import ALLOW_ORIGIN, ORIGIN, CrossOrigin
@@ -52,12 +53,12 @@ from meshd.protocol.snapshot.matching import (
     select_route_in,
     select_table,
     select_virtual_host,
-    strip_trailing_dot,
     text,
 )
 from meshd.protocol.snapshot.names import VIRTUAL_INBOUND, service_listener
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import DirectResponse, Forward, Route, RouteTable, VirtualHost, WeightedCluster
+from meshd.proxy.downstream.detection import UPGRADE_REFUSED, allows_tunnel, select_tcp_chain
 from meshd.proxy.downstream.plaintext import PlaintextClients
 from meshd.proxy.http.headers import ForwardingHeaders
 from meshd.proxy.http.router import CompiledVirtualHost, RouteEntry, Target, misdirected_reply
@@ -67,7 +68,6 @@ from meshd.request.exchange import (
     Exchange,
     Reply,
     namespace_of,
-    record_removed_headers,
 )
 from meshd.text import first_names
 
@@ -252,7 +252,7 @@ def _connection_info(direction: Direction, listener: Listener, chain: FilterChai
         tls=terminated,
         mtls=proven,
         listener=listener.name,
-        chain=chain.name,
+        chain=chain.kind,
     )
 
 
@@ -309,19 +309,17 @@ def decide_http_request(
 
     ``cluster`` is set if the proxy forwards the request. ``is_empty``: whether a cluster has no endpoints.
     """
-    manager = accepted.http
-    exchange = _create_exchange(call, accepted.info, manager)
-    head = exchange.request
-    decision = attrs.evolve(decision, is_grpc=exchange.grpc)
-    try:
-        head.target = normalizer(manager.path_normalization)(head.target)
-    except ProtocolError as error:
-        decision = decision.with_steps([Step("path", -1, matched=False, because=str(error))])
-        yield end_decision(decision, Verdict.DENY, str(error), error.status), head
-        return
     router = _Router(snapshot, accepted, select, decision)
+    exchange = Exchange(accepted.info, RequestHead(b"", b"", b""), 0.0)
+    refusal = _receive_request(exchange, call, router)
+    head = exchange.request
+    decision = router.decision = attrs.evolve(decision, is_grpc=exchange.grpc)
+    if refusal is not None:
+        step, reply = refusal
+        yield _with_reply(decision.with_steps([step]), Verdict.DENY, reply), head
+        return
     walk = Walk(exchange, router)
-    reply = walk.follow(plan_chain(manager, build_dry_filters))
+    reply = walk.follow(plan_chain(accepted.http, build_dry_filters))
 
     def after(steps: list[Step], percent: float) -> Decision:
         # Routes may depend on claims of a token, and on the path that a policy normalized. So the output has these
@@ -347,35 +345,64 @@ def _with_rewrite(decision: Decision, call: Call, sent: RequestHead) -> Decision
     return attrs.evolve(decision, rewritten=rewritten)
 
 
-def _create_exchange(call: Call, info: ConnectionInfo, manager: HttpManager) -> Exchange:
-    """The exchange as the downstream side creates it: the request headers, with the identity headers."""
-    headers = Headers.of((name.encode(), value.encode()) for name, value in call.headers)
-    upgrade = headers.get(b"upgrade") or b""
-    headers.remove(b"upgrade")
-    head = RequestHead(
-        call.method.encode(),
-        call.target.encode(),
-        strip_trailing_dot(call.authority.encode()),
-        headers,
-        scheme=b"https" if info.tls else b"http",
-        version="HTTP/2" if call.protocol is Protocol.HTTP2 else "HTTP/1.1",
-        upgrade=upgrade,
-    )
-    exchange = Exchange(info, head, 0.0)
+def _receive_request(exchange: Exchange, call: Call, router: _Router) -> tuple[Step, Reply] | None:
+    """Give the exchange its request, as the filters get it. Returns the refusal, if they do not get it."""
+    accepted, info = router.accepted, exchange.connection
+
+    def needs_http() -> bool:
+        authority = exchange.request.authority
+        clusters = {cluster.name: cluster for cluster in router.snapshot.clusters}
+        return select_tcp_chain(accepted.listener, info, authority, lambda _chain: router, clusters.get) is None
+
+    try:
+        head = exchange.request = _parse_head(call, accepted)
+    except ProtocolError as error:
+        return _refusal_at("request", error)
     exchange.downstream_peer = call.caller
-    exchange.grpc = call.method == "POST" and is_grpc(headers.get(b"content-type"))
-    tls = None
-    if info.tls:
-        peer = call.peer if call.tls is Tls.MTLS else ""
-        tls = TlsInfo("TLSv1.3", "", ",".join(call.alpn[:1]), call.sni, peer)
-    received = headers.copy()
-    is_from_mesh = info.mtls and info.direction is Direction.INBOUND
-    ForwardingHeaders(manager, info.peer, tls, request_id=lambda: NEW_REQUEST_ID, is_from_mesh=is_from_mesh).apply(
-        exchange
+    *_, path_error = _forwarding_headers(call, accepted).prepare(exchange, normalizer(accepted.http.path_normalization))
+    if path_error is not None and needs_http():
+        return _refusal_at("path", path_error)
+    is_tunnel = head.upgrade or (head.method == b"CONNECT" and not accepted.http.route_by_port)
+    if is_tunnel and not allows_tunnel(head, accepted.http, router(head), info, needs_http):
+        return Step("request", -1, matched=False, because=UPGRADE_REFUSED.reason), UPGRADE_REFUSED
+    return None
+
+
+def _refusal_at(place: str, error: ProtocolError) -> tuple[Step, Reply]:
+    return Step(place, -1, matched=False, because=str(error)), Reply(error.status, reason=str(error))
+
+
+def _parse_head(call: Call, accepted: AcceptedConnection) -> RequestHead:
+    """The proxy's parser removes the headers that concern only the connection.
+
+    Raises:
+        ProtocolError: A proxy refuses this head.
+    """
+    target = call.authority if call.method == "CONNECT" else call.target
+    lines = [f"{call.method} {target} HTTP/1.1", f"host: {call.authority}", *map(": ".join, call.headers), "", ""]
+    raw = "\r\n".join(lines).encode()
+    secure = accepted.info.tls
+    underscores = accepted.http.limits is None or accepted.http.limits.underscores is not False
+    ordinary = parse_ordinary_request(raw, secure=secure) if underscores else None
+    head, _ = ordinary or parse_request_with_h11(raw, secure=secure, underscores=underscores, any_upgrade=True)
+    head.raw = raw
+    if call.protocol is Protocol.HTTP2:
+        head.version = "HTTP/2"
+    return head
+
+
+def _forwarding_headers(call: Call, accepted: AcceptedConnection) -> ForwardingHeaders:
+    info = accepted.info
+    peer = call.peer if call.tls is Tls.MTLS else ""
+    is_inbound = info.direction is Direction.INBOUND
+    return ForwardingHeaders(
+        accepted.http,
+        info.peer,
+        TlsInfo("TLSv1.3", "", ",".join(call.alpn[:1]), call.sni, peer) if info.tls else None,
+        request_id=lambda: NEW_REQUEST_ID,
+        identifies_caller=is_inbound and accepted.chain.identifies_callers,
+        is_from_mesh=is_inbound and info.mtls,
     )
-    if manager.records_headers:
-        record_removed_headers(exchange, received)
-    return exchange
 
 
 def _find_route(
@@ -576,7 +603,10 @@ def _forward(
 def _header_fields(head: RequestHead) -> Iterator[tuple[bytes, bytes]]:
     """The headers in their written form."""
     yield from head.headers.items()
+    if head.has_length and head.length is not None:
+        yield b"content-length", b"%d" % head.length
     if head.upgrade:
+        yield b"connection", b"upgrade"
         yield b"upgrade", head.upgrade
 
 

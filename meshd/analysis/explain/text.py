@@ -27,7 +27,7 @@ from meshd.grouping import grouped
 from meshd.net.http.h2.frames import error_code_name
 from meshd.protocol.snapshot.filters import Fault
 from meshd.protocol.snapshot.matches import Direction, Percent
-from meshd.protocol.snapshot.names import SPECIAL, cluster_text
+from meshd.protocol.snapshot.names import CALLER_HEADER, SPECIAL, cluster_text
 from meshd.protocol.snapshot.route import RetryPolicy, Session
 from meshd.text import first_names, printable
 
@@ -60,6 +60,7 @@ LIMIT_LABELS: Final = {
 USUAL_HEADERS: Final = frozenset(
     {
         "x-request-id",
+        CALLER_HEADER,
         "x-forwarded-proto",
         "x-forwarded-for",
         "x-envoy-external-address",
@@ -78,7 +79,7 @@ MAX_CONNECTION_TEXT_LENGTH: Final = 72
 MAX_HEADER_LENGTH: Final = 256
 """In characters."""
 
-DENYING_STEPS: Final = frozenset({"authorization", "filter", "path"})
+DENYING_STEPS: Final = frozenset({"authorization", "filter", "path", "request"})
 """The steps that can refuse a call."""
 
 

@@ -52,18 +52,16 @@ from meshd.net.http.headers import (
     read_grpc_status,
 )
 from meshd.net.http.relay import MIN_SPLICE_SIZE, next_receiver, relay, splice_body
-from meshd.net.http.validation import may_upgrade
 from meshd.net.linger import wait_delivered
 from meshd.net.owners import Owner, is_expected, report_bug
 from meshd.policy.headers.edits import ResponseEdits
 from meshd.protocol.snapshot.cluster import Peer
 from meshd.protocol.snapshot.matches import Direction
-from meshd.protocol.snapshot.matching import strip_trailing_dot
 from meshd.protocol.snapshot.names import BLACK_HOLE
 from meshd.proxy.config import CompiledConnectionManager, CompiledSnapshot
 from meshd.proxy.downstream.browsers import check_browser_request
 from meshd.proxy.downstream.context import DownstreamContext
-from meshd.proxy.downstream.detection import find_tcp_chain
+from meshd.proxy.downstream.detection import UPGRADE_REFUSED, allows_tunnel, find_tcp_chain
 from meshd.proxy.http.body import MAX_WRITE_SIZE, PIECE_SIZE
 from meshd.proxy.http.envoy_filters import ServerHeader
 from meshd.proxy.http.headers import ForwardingHeaders
@@ -80,27 +78,18 @@ from meshd.proxy.http.replies import (
     unavailable_trailers,
 )
 from meshd.proxy.http.request import ProxyExchange, Tunnel
-from meshd.proxy.http.router import RouteEntry, not_found
+from meshd.proxy.http.router import not_found
 from meshd.proxy.http.upload import finish_upload, is_upload_wanted
 from meshd.proxy.overload import NEW_WORK_SIZE
 from meshd.proxy.passthrough import cancelled_with, dns_error
 from meshd.proxy.reasons import blocked_host_reason, bound_host
-from meshd.request.exchange import ConnectionInfo, Exchange, Reply, Response, record_removed_headers
+from meshd.request.exchange import ConnectionInfo, Exchange, Reply, Response
 from meshd.request.tries import dropped_websocket
 from meshd.telemetry import peers
 from meshd.telemetry.tunnels import is_failed_tunnel, is_opened_tunnel
 
 if TYPE_CHECKING:
     from meshd.policy.error_pages import EarlyErrorPages
-
-
-_UPGRADE_REFUSED: Final = Reply(
-    403,
-    b"",
-    detail="upgrade_failed",
-    reason="this listener does not allow a change of protocol (Upgrade or CONNECT): allow an upgrade with upgrade_configs;"
-    " use CONNECT only at the outbound port of a sidecar, without --limit connect=off, or at a port that is declared as tcp",
-)
 
 
 class HttpConnection:
@@ -314,6 +303,7 @@ class HttpConnection:
             return None
         self._context.deps.log_default("a request was refused", refusal.reason, self.info.peer)
         self._context.refused_callers.add_local("a browser", refusal.reason)
+        exchange.grpc = is_grpc(exchange.request.headers.get(b"content-type"))
         return local_response(exchange, refusal)
 
     def _prepare_request(self, exchange: ProxyExchange) -> Response | None:
@@ -323,27 +313,16 @@ class HttpConnection:
         """
         manager = exchange.manager
         head = exchange.request
-        headers = head.headers
-        if head.method == b"POST":
-            exchange.grpc = is_grpc(headers.get(b"content-type"))
         if self.bound_service and (refusal := self._refuse_foreign_site(exchange)) is not None:
             return refusal
-        received = _received_headers(head) if manager.http.records_headers else None
-        head.raw = b""
-        metadata, exchange.client_id, exchange.overrides = self._forwarding.apply(exchange)
+        metadata, exchange.client_id, exchange.overrides, path_error = self._forwarding.prepare(
+            exchange, manager.normalize
+        )
         if metadata and head.version != "HTTP/2":
             self._update_peer(metadata)
-        if received is not None:
-            record_removed_headers(exchange, received)
         exchange.downstream_peer = self._peer
-        try:
-            head.target = manager.normalize(head.target)
-        except ProtocolError:
-            if self._needs_http(exchange):
-                raise
-        authority = head.authority
-        if authority.endswith(b".") or authority.find(b".:") >= 0:
-            head.authority = strip_trailing_dot(authority)
+        if path_error is not None and self._needs_http(exchange):
+            raise path_error
         if manager.http.stream_idle_timeout:
             exchange.idle = exchange.runtime.timers.after(
                 manager.http.stream_idle_timeout,
@@ -362,34 +341,15 @@ class HttpConnection:
             # A CONNECT without a route: the connection in the tunnel selects its listener.
             exchange.connect_tunnel = partial(self._accept_tunnel, self.info.peer)
             return None
-        if not self._allows_tunnel(exchange):
-            refusal = local_response(exchange, _UPGRADE_REFUSED)
+        manager = exchange.manager
+        if not allows_tunnel(head, manager.http, manager.select(head), self.info, partial(self._needs_http, exchange)):
+            refusal = local_response(exchange, UPGRADE_REFUSED)
             _apply_header_policies(exchange, refusal)
             return refusal
         if head.upgrade == WEBSOCKET and head.version == "HTTP/2":
             add_websocket_key(head.headers, exchange.runtime.rng.randbytes(KEY_SIZE))
         exchange.find_route()
         return None
-
-    def _allows_tunnel(self, exchange: ProxyExchange) -> bool:
-        """Whether an upgrade or a CONNECT continues. With HTTP/1.1, a request can also continue without its upgrade."""
-        head = exchange.request
-        entry = exchange.manager.select(head)
-        route = entry.route if isinstance(entry, RouteEntry) else None
-        if head.upgrade and not may_upgrade(head.upgrade):
-            return False
-        allowed = exchange.manager.http.allows_upgrade(head.upgrade.lower().decode() or "connect", route)
-        if allowed is not None:
-            return allowed
-        if not head.upgrade and head.version != "HTTP/2" and self.info.direction is Direction.INBOUND:
-            # Many servers respond to CONNECT with 200, and would read the bytes of the tunnel as further requests.
-            return False
-        if head.upgrade in (b"", WEBSOCKET) or head.version == "HTTP/2":
-            return not self._needs_http(exchange)
-        if (route is None or not route.any_upgrade) and self._needs_http(exchange):
-            head.dropped_upgrade = head.upgrade
-            head.upgrade = b""
-        return True
 
     def _needs_http(self, exchange: ProxyExchange) -> bool:
         """Whether the port is declared as HTTP, or a policy or a route reads its requests."""
@@ -438,11 +398,6 @@ def _apply_header_policies(exchange: ProxyExchange, response: Response) -> None:
         pages.show(exchange, response)
     if exchange.manager.http.sets_server:
         ServerHeader(exchange.manager.http).response(exchange, response.head)
-
-
-def _received_headers(head: RequestHead) -> Headers:
-    """The headers of a request, with those that concern only its connection."""
-    return Headers(head.raw.partition(b"\r\n")[2].removesuffix(b"\r\n")) if head.raw else head.headers.copy()
 
 
 def _send(exchange: ProxyExchange, response: Response) -> Awaitable[None]:

@@ -1,4 +1,6 @@
-"""The request headers that the proxy sets or removes: x-request-id, x-forwarded-*, forwarded and x-real-ip. Pure.
+"""Prepares a request for its filters, in a proxy and in a dry run. Pure.
+
+The path and the host are normalized. The proxy sets or removes x-request-id, x-forwarded-*, forwarded and x-real-ip.
 
 ``numTrustedProxies`` is the number of trusted proxies in front of a gateway. With 0, the gateway trusts no client: it
 removes all of these headers and sets those that it knows itself. With a higher number, the peer is a trusted proxy,
@@ -18,14 +20,15 @@ from collections.abc import Callable
 from typing import Final
 from urllib.parse import quote
 
+from meshd.errors import ProtocolError
 from meshd.net.abc import TlsInfo
 from meshd.net.address import Address, is_ip_literal
-from meshd.net.http.headers import Headers, NameGroups
+from meshd.net.http.headers import Headers, NameGroups, RequestHead, is_grpc
 from meshd.protocol.snapshot.listener import HttpManager
 from meshd.protocol.snapshot.matches import Direction
-from meshd.protocol.snapshot.matching import LOGIN_SCHEMES
+from meshd.protocol.snapshot.matching import LOGIN_SCHEMES, strip_trailing_dot
 from meshd.protocol.snapshot.names import CALLER_HEADER, EXTERNAL_ADDRESS_HEADER, OTHER_SPELLINGS
-from meshd.request.exchange import Exchange
+from meshd.request.exchange import Exchange, record_removed_headers
 
 REQUEST_ID: Final = b"x-request-id"
 FORWARDED_FOR: Final = b"x-forwarded-for"
@@ -148,8 +151,13 @@ def _client_cert_mode(mode: str, *, has_certificate: bool) -> str:
     return "always_forward" if has_certificate else "sanitize"
 
 
+def _received_headers(head: RequestHead) -> Headers:
+    """The headers of a request, with those that concern only its connection."""
+    return Headers(head.raw.partition(b"\r\n")[2].removesuffix(b"\r\n")) if head.raw else head.headers.copy()
+
+
 class ForwardingHeaders:
-    """The header changes for the requests of one connection. ``apply`` is called once per request."""
+    """The changes for the requests of one connection. ``prepare`` is called once per request."""
 
     __slots__ = (
         "_appends_certificate",
@@ -164,6 +172,7 @@ class ForwardingHeaders:
         "_peer",
         "_proto",
         "_proto_line",
+        "_records_headers",
         "_removed",
         "_trusted_hops",
         "_untrusted",
@@ -188,6 +197,7 @@ class ForwardingHeaders:
         """Whether a request had ``ATTEMPT_COUNT``, which all releases of meshd send."""
         self.wait = b""
         """The ``WAIT_HEADER`` of the last request."""
+        self._records_headers = http.records_headers
         self._untrusted = http.use_remote_address
         self._trusted_hops = http.trusted_hops
         self._keeps_id = http.keeps_request_id
@@ -210,16 +220,37 @@ class ForwardingHeaders:
             self._removed = _UNTRUSTED_BUT_CERTIFICATE if keeps_certificate else _UNTRUSTED
         self._proto_line = b"%b: %b" % (FORWARDED_PROTO, self._proto)
 
-    def apply(self, exchange: Exchange) -> tuple[bytes, bytes | None, bool]:
+    def prepare(
+        self, exchange: Exchange, normalize: Callable[[bytes], bytes]
+    ) -> tuple[bytes, bytes | None, bool, ProtocolError | None]:
         """Edit the head of a request. Record its id and, with trusted proxies, the address of the client.
 
         Returns:
-            The metadata of a peer in the mesh (``telemetry/peers.py``) or b"", and the values for ``client_id`` and
-            ``overrides`` of ``ProxyExchange``.
+            The metadata of a peer in the mesh (``telemetry/peers.py``) or b"", the values for ``client_id`` and
+            ``overrides`` of ``ProxyExchange``, and why the path is invalid. That ends the request only where
+            something needs HTTP (``downstream/detection.py``).
         """
+        head = exchange.request
+        if head.method == b"POST":
+            exchange.grpc = is_grpc(head.headers.get(b"content-type"))
+        received = _received_headers(head) if self._records_headers else None
+        head.raw = b""
         if self._untrusted:
-            return b"", self._apply_untrusted(exchange), False
-        return self._apply_in_mesh(exchange)
+            metadata = b""
+            client_id = self._apply_untrusted(exchange)
+            overrides = False
+        else:
+            metadata, client_id, overrides = self._apply_in_mesh(exchange)
+        if received is not None:
+            record_removed_headers(exchange, received)
+        authority = head.authority
+        if authority.endswith(b".") or authority.find(b".:") >= 0:
+            head.authority = strip_trailing_dot(authority)
+        try:
+            head.target = normalize(head.target)
+        except ProtocolError as error:
+            return metadata, client_id, overrides, error
+        return metadata, client_id, overrides, None
 
     def _apply_in_mesh(self, exchange: Exchange) -> tuple[bytes, bytes | None, bool]:
         """Inside the mesh, most headers are kept."""

@@ -6,9 +6,11 @@ import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 
-from meshd.analysis.explain.hops import Explanation
+from meshd.analysis.explain.decision import Decision
+from meshd.analysis.explain.hops import Explanation, Outcome
 from meshd.config.model.hosts import resolve
 from meshd.durations import format_duration
+from meshd.grouping import grouped
 from meshd.protocol.snapshot.names import parse_cluster_name
 from meshd.testing.cases.schema import DECISION_FIELDS, Expect, Route, fields_with_values
 from meshd.testing.responses import Mismatch
@@ -21,9 +23,9 @@ COMPLETE_PERCENT = 99.999
 """Sum in percent from which the list of shares is complete."""
 
 
-def policy_of(explanation: Explanation) -> str:
+def policy_of(outcome: Outcome) -> str:
     """The policy that decides, ``default/deny-all``; "" when there is none."""
-    steps = [step for hop in explanation.hops for step in hop.decision.steps]
+    steps = [step for hop in outcome.hops for step in hop.decision.steps]
     deciding = [step.resource for step in steps if step.at == "authorization" and step.matched and step.resource]
     return deciding[-1].rpartition(" ")[2] if deciding else ""
 
@@ -34,10 +36,21 @@ def compare(expect: Expect, explanation: Explanation) -> Iterator[Mismatch]:
         yield from COMPARISONS.get(name, partial(_compare_text, name))(expect, explanation)
 
 
+def _usual_outcomes(explanation: Explanation) -> list[Outcome]:
+    """An injected abort counts only if it ends all calls."""
+    return [outcome for outcome in explanation.outcomes if not outcome.is_injected] or [explanation]
+
+
+def _compare_verdict(expect: Expect, explanation: Explanation) -> Iterator[Mismatch]:
+    shares = grouped((outcome.verdict.value, outcome.percent) for outcome in _usual_outcomes(explanation))
+    if list(shares) != [expect.verdict]:
+        texts = [f"{verdict} ({sum(percents):.4g}%)" for verdict, percents in shares.items()]
+        yield Mismatch("verdict", expect.verdict or NONE_TEXT, " and ".join(texts if len(shares) > 1 else shares))
+
+
 def _compare_text(name: str, expect: Expect, explanation: Explanation) -> Iterator[Mismatch]:
-    decision = explanation.hops[0].decision
+    decision = _main_decision(explanation)
     values = {
-        "verdict": explanation.verdict.value,
         "virtualHost": decision.virtual_host,
         "cluster": decision.cluster,
         "mtls": decision.mtls.mode,
@@ -50,6 +63,13 @@ def _compare_text(name: str, expect: Expect, explanation: Explanation) -> Iterat
     expected = getattr(expect, name)
     if values[name] != expected:
         yield Mismatch(name, expected or NONE_TEXT, values[name] or NONE_TEXT)
+
+
+def _main_decision(explanation: Explanation) -> Decision:
+    """The first proxy's decision for the largest weight, or for the first of several such weights."""
+    decisions = [outcome.hops[0].decision for outcome in _usual_outcomes(explanation)]
+    clusters = [share.cluster for share in sorted(decisions[0].shares, key=lambda share: -share.percent)]
+    return next((decision for decision in decisions if [decision.cluster] == clusters[:1]), decisions[0])
 
 
 def _compare_route(expect: Expect, explanation: Explanation) -> Iterator[Mismatch]:
@@ -99,6 +119,7 @@ def _compare_retries(expect: Expect, explanation: Explanation) -> Iterator[Misma
 
 
 COMPARISONS: dict[str, Callable[[Expect, Explanation], Iterator[Mismatch]]] = {
+    "verdict": _compare_verdict,
     "route": _compare_route,
     "destination": _compare_destination,
     "policy": _compare_policy,

@@ -51,10 +51,11 @@ def test_the_server_gets_what_the_client_s_sidecar_sends() -> None:
 
 def test_a_wish_for_another_protocol_chooses_a_route_and_travels_on() -> None:
     rule = SUBSETS.replace("http: [{route", "http: [{match: [{headers: {upgrade: {exact: websocket}}}], route")
-    client, server = explained(rule, headers={"Upgrade": "websocket"}).hops
+    client, server = explained(rule, headers={"Upgrade": "websocket", "Connection": "Upgrade"}).hops
     assert client.decision.cluster == "outbound|80|v1|reviews.default.svc.cluster.local"
     assert ("upgrade", "websocket") in server.call.headers
     assert explained(rule).verdict is Verdict.NO_ROUTE
+    assert explained(rule, headers={"Upgrade": "websocket"}).verdict is Verdict.NO_ROUTE
 
 
 @pytest.mark.parametrize("label", ["kubernetes.io/hostname: n59", "version: v9"])

@@ -32,7 +32,7 @@ COMPLETE = client_cert_entry(TLS, complete=True)
 def introduced(http: HttpManager, headers=(), tls: TlsInfo | None = None) -> Exchange:
     info = ConnectionInfo(Direction.GATEWAY, PEER, PEER, 80)
     exchange = Exchange(info, RequestHead(b"GET", b"/", b"x", Headers.of(headers)), 0.0)
-    ForwardingHeaders(http, PEER, tls, request_id=lambda: b"new-id").apply(exchange)
+    ForwardingHeaders(http, PEER, tls, request_id=lambda: b"new-id").prepare(exchange, bytes)
     assert exchange.request_id == exchange.request.headers.get(b"x-request-id")
     return exchange
 
@@ -40,7 +40,7 @@ def introduced(http: HttpManager, headers=(), tls: TlsInfo | None = None) -> Exc
 def find_client_id(http: HttpManager, headers) -> bytes | None:
     head = RequestHead(b"GET", b"/", b"x", Headers.of(headers))
     exchange = Exchange(ConnectionInfo(Direction.GATEWAY, PEER, PEER, 80), head, 0.0)
-    return ForwardingHeaders(http, PEER, None, request_id=lambda: b"new-id").apply(exchange)[1]
+    return ForwardingHeaders(http, PEER, None, request_id=lambda: b"new-id").prepare(exchange, bytes)[1]
 
 
 def introduce(http: HttpManager, headers=(), tls: TlsInfo | None = None) -> RequestHead:
@@ -136,7 +136,7 @@ def test_metadata_is_taken_out():
     introduction = ForwardingHeaders(HttpManager(), PEER, None, request_id=lambda: b"new-id")
     for headers, sent in ([(b"X-Meshd-Peer-Metadata", b"w=a")], b"w=a"), ([(b"x-other", b"")], b""):
         exchange = Exchange(info, RequestHead(b"GET", b"/", b"x", Headers.of(headers)), 0.0)
-        assert introduction.apply(exchange)[0] == sent
+        assert introduction.prepare(exchange, bytes)[0] == sent
         assert b"x-meshd-peer-metadata" not in exchange.request.headers
 
 
@@ -282,7 +282,7 @@ def test_a_login_is_found_in_any_line():
 def test_only_the_own_application_may_override_retries(direction, name):
     head = RequestHead(b"GET", b"/", b"x", Headers.of([(name, b"9")]))
     exchange = Exchange(ConnectionInfo(direction, PEER, PEER, 80), head, 0.0)
-    _, _, overrides = ForwardingHeaders(INBOUND, PEER, None, request_id=lambda: b"id").apply(exchange)
+    _, _, overrides, _ = ForwardingHeaders(INBOUND, PEER, None, request_id=lambda: b"id").prepare(exchange, bytes)
     assert overrides == (direction is Direction.OUTBOUND and name != b"x-other")
 
 
@@ -337,7 +337,9 @@ def test_the_count_of_attempts_shows_that_the_client_is_a_proxy(is_edge):
     )
     info = ConnectionInfo(Direction.GATEWAY, PEER, PEER, 80)
     for headers in ([], [(b"x-envoy-attempt-count", b"1")]):
-        *_, overrides = forwarding.apply(Exchange(info, RequestHead(b"GET", b"/", b"x", Headers.of(headers)), 0.0))
+        *_, overrides, _ = forwarding.prepare(
+            Exchange(info, RequestHead(b"GET", b"/", b"x", Headers.of(headers)), 0.0), bytes
+        )
         assert (forwarding.has_seen_proxy, overrides) == (bool(headers), False)
 
 
