@@ -15,8 +15,9 @@ import attrs
 
 from meshd.errors import ProtocolError
 from meshd.net.http.abc import Body
-from meshd.net.http.headers import Headers
+from meshd.net.http.headers import Headers, RequestHead
 from meshd.protocol.snapshot.filters import GrpcWeb
+from meshd.protocol.snapshot.matches import Recorder
 from meshd.request.exchange import TOO_LARGE, Exchange, Next, Reply, Response
 
 _CONTENT_TYPE = b"content-type"
@@ -35,8 +36,7 @@ class GrpcWebCalls:
         self._max_text_size = specification.max_text_size
 
     async def __call__(self, exchange: Exchange, next: Next) -> Response | Reply:
-        request = exchange.request
-        match = _WEB.fullmatch(request.headers.get(_CONTENT_TYPE) or b"") if request.method == b"POST" else None
+        match = _match_call(exchange.request)
         if match is None:
             return await next(exchange)
         text, suffix = match[1] is not None, match[2] or b""
@@ -54,12 +54,26 @@ class GrpcWebCalls:
             exchange.replace_body(decode_base64(body))
             del body
             exchange.release_memory(size)
-        exchange.keep_head()
-        request.headers.set(_CONTENT_TYPE, b"application/grpc" + suffix)
-        request.headers.set(b"te", b"trailers")
-        request.length = None
-        exchange.grpc = True
+        _translate_request(exchange, suffix)
         return _translate_response(exchange, await next(exchange), suffix, text=text)
+
+    def explain(self, exchange: Exchange, _record: Recorder) -> None:
+        """Change the head as for a real call."""
+        if (match := _match_call(exchange.request)) is not None:
+            _translate_request(exchange, match[2] or b"")
+
+
+def _match_call(request: RequestHead) -> re.Match[bytes] | None:
+    return _WEB.fullmatch(request.headers.get(_CONTENT_TYPE) or b"") if request.method == b"POST" else None
+
+
+def _translate_request(exchange: Exchange, suffix: bytes) -> None:
+    exchange.keep_head()
+    request = exchange.request
+    request.headers.set(_CONTENT_TYPE, b"application/grpc" + suffix)
+    request.headers.set(b"te", b"trailers")
+    request.length = None
+    exchange.grpc = True
 
 
 def _translate_response(exchange: Exchange, response: Response, suffix: bytes, *, text: bool) -> Response:

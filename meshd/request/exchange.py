@@ -184,6 +184,13 @@ class RouteFinder:
 
 
 @attrs.frozen
+class CalledPort:
+    """The state of a request in a dry run, if the Service of a gateway has translated its port."""
+
+    number: int
+
+
+@attrs.frozen
 class ReadsResponse:
     """The state of a request whose response a policy reads or changes. Envoy shows its supervisor only these responses."""
 
@@ -505,7 +512,8 @@ class Exchange:
 
     def called_port(self) -> int:
         """The port that the client has called. The Service of a gateway can translate it to another one."""
-        return self.connection.destination_port
+        port = self.get_state(CalledPort)
+        return self.connection.destination_port if port is None else port.number
 
     def tls_info(self) -> TlsInfo | None:
         """The TLS handshake with the client; None without TLS."""

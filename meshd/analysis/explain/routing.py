@@ -57,12 +57,13 @@ from meshd.protocol.snapshot.matching import (
 )
 from meshd.protocol.snapshot.names import VIRTUAL_INBOUND, service_listener
 from meshd.protocol.snapshot.root import Snapshot
-from meshd.protocol.snapshot.route import DirectResponse, Forward, Route, RouteTable, VirtualHost, WeightedCluster
+from meshd.protocol.snapshot.route import DirectResponse, Route, RouteTable, VirtualHost
 from meshd.proxy.downstream.detection import UPGRADE_REFUSED, allows_tunnel, select_tcp_chain
 from meshd.proxy.downstream.plaintext import PlaintextClients
 from meshd.proxy.http.headers import ForwardingHeaders
 from meshd.proxy.http.router import CompiledVirtualHost, RouteEntry, Target, misdirected_reply
 from meshd.request.exchange import (
+    CalledPort,
     ConnectionInfo,
     Denial,
     Exchange,
@@ -313,10 +314,9 @@ def decide_http_request(
     exchange = Exchange(accepted.info, RequestHead(b"", b"", b""), 0.0)
     refusal = _receive_request(exchange, call, router)
     head = exchange.request
-    decision = router.decision = attrs.evolve(decision, is_grpc=exchange.grpc)
     if refusal is not None:
         step, reply = refusal
-        yield _with_reply(decision.with_steps([step]), Verdict.DENY, reply), head
+        yield _with_reply(attrs.evolve(decision, is_grpc=exchange.grpc).with_steps([step]), Verdict.DENY, reply), head
         return
     walk = Walk(exchange, router)
     reply = walk.follow(plan_chain(accepted.http, build_dry_filters))
@@ -326,8 +326,8 @@ def decide_http_request(
         # steps first.
         position = walk.route_position
         if position is None:
-            return attrs.evolve(decision, percent=percent).with_steps(steps)
-        routed = attrs.evolve(router.decision, percent=percent)
+            return attrs.evolve(decision, percent=percent, is_grpc=exchange.grpc).with_steps(steps)
+        routed = attrs.evolve(router.decision, percent=percent, is_grpc=exchange.grpc)
         return routed.with_steps((*steps[:position], *router.steps, *steps[position:]))
 
     for each in _finish_walk(walk, reply, after(walk.steps, walk.percent), is_empty):
@@ -359,6 +359,8 @@ def _receive_request(exchange: Exchange, call: Call, router: _Router) -> tuple[S
     except ProtocolError as error:
         return _refusal_at("request", error)
     exchange.downstream_peer = call.caller
+    if accepted.listener.server_ports:
+        exchange.set_state(CalledPort(accepted.listener.server_ports[0]))
     *_, path_error = _forwarding_headers(call, accepted).prepare(exchange, normalizer(accepted.http.path_normalization))
     if path_error is not None and needs_http():
         return _refusal_at("path", path_error)
@@ -608,12 +610,6 @@ def _header_fields(head: RequestHead) -> Iterator[tuple[bytes, bytes]]:
     if head.upgrade:
         yield b"connection", b"upgrade"
         yield b"upgrade", head.upgrade
-
-
-def main_destination(entry: RouteEntry, forward: Forward) -> tuple[Target, WeightedCluster]:
-    """The destination with the largest share of requests; the first of several with the same share."""
-    largest = max(range(len(forward.clusters)), key=lambda index: (forward.clusters[index].weight, -index))
-    return entry.targets[largest], forward.clusters[largest]
 
 
 def _merge_operations(first: HeaderOperations, second: HeaderOperations) -> HeaderOperations:

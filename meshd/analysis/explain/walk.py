@@ -15,10 +15,12 @@ from meshd.policy.chain import build_filters, position_of, registrations_in_orde
 from meshd.policy.context import FilterContext, filter_step
 from meshd.policy.faults import Abort
 from meshd.policy.https_redirect import MissingRoute
-from meshd.policy.plan import BuildFilters, ChainPlan
+from meshd.policy.plan import BuildFilters, ChainPlan, plan_chain
 from meshd.protocol.snapshot.filters import Authorization, FilterSpec, InsertedFilter
+from meshd.protocol.snapshot.listener import HttpManager
 from meshd.protocol.snapshot.matches import Step
-from meshd.proxy.http.router import RouteEntry, Selector
+from meshd.protocol.snapshot.route import VirtualHost
+from meshd.proxy.http.router import CompiledVirtualHost, RouteEntry, Selector, not_found
 from meshd.request.exchange import Exchange, NamedFilter, Reply, RouteFinder, is_async_filter
 
 _POLICY_POSITION: Final = position_of(Authorization())
@@ -176,3 +178,30 @@ class Walk:
             )
         )
         return self._run_all(build_filters((attrs.evolve(inserted, filters=filters, variants=()),), new_context()))
+
+
+class Samples:
+    """Walks many requests through one filter chain and one virtual host. It builds each filter once."""
+
+    def __init__(
+        self, http: HttpManager, host: VirtualHost | None = None, build: BuildFilters = build_dry_filters
+    ) -> None:
+        self._select: Selector = _no_route if host is None else CompiledVirtualHost(host).select
+        self._plan = plan_chain(http, build)
+        self._build = build
+        self._route_filters: dict[int, tuple[NamedFilter, ...]] = {}
+        """The virtual host keeps the specifications alive, whose ID is the key."""
+
+    def walk(self, exchange: Exchange) -> tuple[Walk, Reply | None]:
+        """The finished walk, with the response of a filter."""
+        walk = Walk(exchange, self._select, self._build_once)
+        return walk, walk.follow(self._plan)
+
+    def _build_once(self, specifications: Collection[FilterSpec]) -> tuple[NamedFilter, ...]:
+        if id(specifications) not in self._route_filters:
+            self._route_filters[id(specifications)] = self._build(specifications)
+        return self._route_filters[id(specifications)]
+
+
+def _no_route(_head: object) -> Reply:
+    return not_found("no route")

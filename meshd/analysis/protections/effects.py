@@ -19,6 +19,7 @@ from meshd.analysis.protections.examples import match_examples
 from meshd.net.address import Address
 from meshd.net.http.headers import RequestHead
 from meshd.policy.authz.rules import Test, compile_rule, compile_scope
+from meshd.policy.scopes import scoped_filter
 from meshd.protocol.snapshot.filters import (
     AccessList,
     AccessLists,
@@ -34,11 +35,13 @@ from meshd.protocol.snapshot.filters import (
 )
 from meshd.protocol.snapshot.matches import Direction, MatchKind, StringMatch
 from meshd.protocol.snapshot.rules import AuthorizationRule, Operation, Source
-from meshd.request.exchange import ConnectionInfo, Exchange
+from meshd.request.exchange import ConnectionInfo, Exchange, NamedFilter
 
 ALL_TRAFFIC: Final = AuthorizationRule()
 ANY_LABEL: Final = "any-name"
 """Replaces the wildcard of a host in a sample request."""
+_STRANGER: Final = Address("11.22.33.44", 0)
+"""The client of sample requests. Lists often have the private, reserved and example ranges, so it is in none."""
 _DESTINATION_KEYS: Final = ("destination.port", "connection.sni")
 _IDENTITY_KEYS: Final = ("source.principal", "source.namespace")
 
@@ -162,14 +165,8 @@ class Effect:
         """Whether it admits only known clients: by a password, an address, an authorizer, a token or a certificate."""
         sources = self.rule.sources
         if self.matching is Matching.ALLOW:
-            return bool(self.rule.claims or (sources and all(map(_names_clients, sources))))
+            return bool(self.rule.claims or (sources and all(map(names_clients, sources))))
         return self.asks_for_login or (self.matching is Matching.DENY and any(map(_excepts_clients, sources)))
-
-    @property
-    def judges_strangers(self) -> bool:
-        """Whether an unknown client cannot avoid it with other headers."""
-        rule = self.rule
-        return not (rule.conditions or rule.pseudo_headers or (rule.sources and all(map(_names_clients, rule.sources))))
 
     @cached_property
     def matches_operation(self) -> Test:
@@ -197,13 +194,17 @@ class Effect:
         return operation
 
     @cached_property
-    def matches_url(self) -> Test:
-        """The proxy's test for ``protected``."""
-        return self._compile(AuthorizationRule(operations=(self.protected,)))
+    def probe(self) -> NamedFilter:
+        """Takes the place of its filter in a dry run, and notes in ``Judged`` the requests for ``protected``."""
+        rule = AuthorizationRule(operations=(self.protected,))
+        if self.matching is not Matching.SCOPE:
+            return NamedFilter("", _Probe(self, self._compile(rule)))
+        # The plan of a filter chain repeats scopes after rewrites.
+        return NamedFilter("", scoped_filter(Scoped((), rule, Authorization()), _Probe(self, bool)))
 
     @cached_property
     def matches_path(self) -> Test:
-        """The same at any host and port."""
+        """The proxy's test for ``protected`` at any host and port."""
         operation = attrs.evolve(self.protected, hosts=(), not_hosts=(), ports=(), not_ports=())
         return self._compile(AuthorizationRule(operations=(operation,)))
 
@@ -227,6 +228,27 @@ class Effect:
         return compile_rule(rule, self.resource, 0, http=True, denies=True).test
 
 
+class Judged(set[Effect]):
+    """The state of a sample request: the effects that have judged it."""
+
+
+@attrs.frozen
+class _Probe:
+    effect: Effect
+    matches: Test
+
+    def request(self, exchange: Exchange) -> None:
+        judged = exchange.get_state(Judged)
+        if judged is not None and self.matches(exchange):
+            judged.add(self.effect)
+
+    def response(self, exchange: Exchange, response: object) -> None:
+        pass
+
+    def explain(self, exchange: Exchange, _record: object) -> None:
+        self.request(exchange)
+
+
 def _is_possible_path(match: StringMatch) -> bool:
     if match.kind not in {MatchKind.EXACT, MatchKind.PREFIX}:
         return True
@@ -241,7 +263,8 @@ def _is_everyone(source: Source) -> bool:
     return not has_other_fields and is_one_list and (not blocks or "0.0.0.0/0" in blocks)
 
 
-def _names_clients(source: Source) -> bool:
+def names_clients(source: Source) -> bool:
+    """Whether a source matches only the clients that it lists."""
     workloads = source.principals or source.namespaces or source.service_accounts or source.trust_domains
     names_any = workloads or source.request_principals or source.ip_blocks or source.remote_ip_blocks
     return bool(names_any) and not _is_everyone(source)
@@ -252,9 +275,10 @@ def _excepts_clients(source: Source) -> bool:
     return bool(workloads or source.not_request_principals or source.not_ip_blocks or source.not_remote_ip_blocks)
 
 
-def _asks_for_login(part: Any) -> bool:
+def admits_only_known(part: Any) -> bool:
+    """Whether a filter is a Password, or a list of allowed clients."""
     if isinstance(part, AccessLists):
-        return any(map(_asks_for_login, part.lists))
+        return any(map(admits_only_known, part.lists))
     return isinstance(part, Password) or (isinstance(part, AccessList) and part.allows)
 
 
@@ -262,7 +286,7 @@ def sample_request(host: str, port: int, path: str = "/", *, method: str = "GET"
     """A request as the filters of a proxy get it."""
     connection = ConnectionInfo(
         direction=Direction.GATEWAY,
-        peer=Address("192.0.2.1", 0),
+        peer=_STRANGER,
         local=Address("", port),
         destination_port=port,
         server_name=host.partition(":")[0] if is_tls else "",
@@ -281,7 +305,7 @@ def effects_of(part: Any, resources: Collection[str]) -> Iterator[Effect]:
         case Scoped():
             for resource in part.resources:
                 yield from _alternatives(
-                    resource, part.rule, Matching.SCOPE, asks_for_login=_asks_for_login(part.filter)
+                    resource, part.rule, Matching.SCOPE, asks_for_login=admits_only_known(part.filter)
                 )
         case Authorization():
             yield from _policy_effects(part.deny, Matching.DENY)
@@ -294,7 +318,7 @@ def effects_of(part: Any, resources: Collection[str]) -> Iterator[Effect]:
             # They repeat a Password that has a ``Scoped`` of its own.
             return
         case Password() | AccessList():
-            yield Effect(part.resource, matching=Matching.LIMIT, asks_for_login=_asks_for_login(part))
+            yield Effect(part.resource, matching=Matching.LIMIT, asks_for_login=admits_only_known(part))
         case TokenRules():
             # The compiler merges all these resources into one filter.
             yield from (Effect(resource) for resource in resources if resource.startswith("RequestAuthentication "))

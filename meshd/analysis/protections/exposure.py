@@ -3,8 +3,8 @@
 A gateway asks for a password at ``shop.example.com/admin/*``, and sends these requests to ``10.0.0.3:8080``. If the
 sidecar there accepts plaintext from anybody, a client that reaches this address needs no password.
 
-``protected_endpoints`` finds the first fact, and ``admits_anybody`` the second. Both send sample requests through the
-snapshots that running proxies have got, because the question is about addresses. A proxy's snapshot has two halves.
+``protected_endpoints`` finds the first fact, and ``admits_anybody`` the second. Both send sample requests through the dry
+run, with the snapshots that running proxies have got, because the question is about addresses. A snapshot has two halves.
 ``gateway_only_ports`` finds both for a mesh that is not published yet.
 """
 
@@ -15,24 +15,44 @@ from contextlib import suppress
 from itertools import islice, product
 from typing import Final
 
+import attrs
+
+from meshd.analysis.explain.walk import Samples
 from meshd.analysis.protections.coverage import Coverage
-from meshd.analysis.protections.effects import ANY_LABEL, Effect, Matching, sample_request
+from meshd.analysis.protections.effects import (
+    ANY_LABEL,
+    Effect,
+    Matching,
+    admits_only_known,
+    names_clients,
+    sample_request,
+)
 from meshd.analysis.protections.entrances import Entrance, entrance_of, http_entrances, is_incidental
 from meshd.analysis.protections.examples import match_examples
 from meshd.analysis.protections.traces import Hop, Trace
 from meshd.config.model.hosts import covers
 from meshd.config.model.proxy import SERVICE_LABEL
 from meshd.errors import MeshdError
+from meshd.grouping import grouped
 from meshd.protocol.snapshot.chains import ConnectionProperties, select_chain
+from meshd.protocol.snapshot.filters import (
+    Authorization,
+    AuthorizationPolicy,
+    ExternalAuthorization,
+    FilterSpec,
+    Scoped,
+)
+from meshd.protocol.snapshot.listener import HttpManager
 from meshd.protocol.snapshot.matches import MatchKind, RouteMatch, StringMatch
-from meshd.protocol.snapshot.matching import compile_string
 from meshd.protocol.snapshot.names import VIRTUAL_INBOUND, parse_cluster_name
 from meshd.protocol.snapshot.root import Snapshot
-from meshd.protocol.snapshot.route import Forward, Rewrite, Route
+from meshd.protocol.snapshot.rules import AuthorizationRule
 from meshd.request.exchange import Exchange
 
 MAX_PATHS: Final = 100
 """The number of paths that are tried for one protection at one host."""
+_CONNECTION_KEYS: Final = ("source.principal", "source.namespace", "destination.port")
+"""The conditions that an anonymous client cannot choose, and that a sample request has."""
 
 
 def protected_endpoints(halves: Sequence[Snapshot]) -> dict[tuple[str, int], dict[str, str]]:
@@ -71,7 +91,7 @@ def _unprotected_ports(
             name, compiled = dict(proxy.scope.labels).get(SERVICE_LABEL), coverage.compile(proxy)
             own_port = compiled.target_ports.get(port)
             for entrance in compiled.entrances:
-                if name and entrance.port == own_port and any(_passes_policies(entrance, path) for path in paths):
+                if name and entrance.port == own_port and _admits_strangers(entrance, paths):
                     yield proxy.scope.namespace, name, entrance.port
 
 
@@ -79,15 +99,16 @@ def _protected_clusters(protections: Sequence[tuple[Entrance, Effect]]) -> dict[
     """The same by cluster. A route that redirects, or responds by itself, leads to none."""
     clusters: dict[str, dict[str, str]] = {}
     entrances = {entrance for entrance, _ in protections}
-    for entrance, protection in protections:
-        if is_incidental(protection, entrance, entrances):
-            continue
-        for route, path in _protected_routes(protection, entrance):
-            if not isinstance(route.action, Forward):
-                continue
-            forwarded_path = _forwarded_path(path, route, entrance)
-            for target in route.action.clusters:
-                clusters.setdefault(target.cluster, {})[forwarded_path] = protection.resource
+    for entrance, own in grouped(protections).items():
+        relevant = (protection for protection in own if not is_incidental(protection, entrance, entrances))
+        paths = {
+            path: protection.resource for protection in relevant for path in _protected_paths(protection, entrance)
+        }
+        for hop, path in product(_hops_by_conditions(entrance) if paths else (), paths):
+            # Validation reports invalid expressions and paths.
+            with suppress(MeshdError):
+                for trace in hop.forward(Trace([path], entrance.sample_host), RouteMatch()):
+                    clusters.setdefault(trace.cluster, {})[trace.paths[-1]] = paths[path]
     return clusters
 
 
@@ -108,8 +129,8 @@ def _gateway_protections(halves: Sequence[Snapshot]) -> Iterator[tuple[Entrance,
                 yield from product(http_entrances(port_entrance, tables[name].virtual_hosts), protections)
 
 
-def _protected_routes(protection: Effect, entrance: Entrance) -> Iterator[tuple[Route, str]]:
-    """The routes that a protection may cover, each with a path that shows this.
+def _protected_paths(protection: Effect, entrance: Entrance) -> Iterator[str]:
+    """Paths that a protection covers, at least one for each route that it may cover.
 
     The samples come from both sides. A protection for ``/admin/*`` covers the route ``/`` at ``/admin/any-name``, and a
     protection for all paths covers the route ``/api`` at ``/api/any-name``.
@@ -119,13 +140,11 @@ def _protected_routes(protection: Effect, entrance: Entrance) -> Iterator[tuple[
     requests = (sample_request(host, entrance.port, is_tls=entrance.is_tls) for host in hosts)
     if not any(map(protection.matches_destination, requests)):
         return
-    routes = entrance.virtual_host.routes
-    route_paths = [route.match.path for route in routes]
+    route_paths = [route.match.path for route in entrance.virtual_host.routes]
     for path in _sample_paths([*protection.operation.paths, *route_paths])[:MAX_PATHS]:
         requests = (sample_request(host, entrance.port, path) for host in hosts)
         if any(_needs_login(protection, entrance, request) for request in requests):
-            for route in _routes_for(path, routes):
-                yield route, path
+            yield path
 
 
 def _needs_login(protection: Effect, entrance: Entrance, request: Exchange) -> bool:
@@ -162,27 +181,19 @@ def _sample_paths(matches: Iterable[StringMatch | None]) -> list[str]:
     return list(dict.fromkeys(paths))
 
 
-def _routes_for(path: str, routes: Iterable[Route]) -> Iterator[Route]:
-    """The routes that can get a request for a path.
+def _hops_by_conditions(entrance: Entrance) -> Iterator[Hop]:
+    """The entrance for each kind of client: one that meets no conditions of routes besides the path, or one set of them.
 
     A route for ``/`` with the header ``x-beta`` leaves the other requests to the next route, so both count.
     """
-    for route in routes:
-        if route.match.path is not None and not compile_string(route.match.path)(path.encode()):
-            continue
-        yield route
-        has_other_conditions = route.match != RouteMatch(route.match.path)
-        if not has_other_conditions:
-            return
-
-
-def _forwarded_path(path: str, route: Route, entrance: Entrance) -> str:
-    """The path that the service gets. If the route rewrites ``/shop/`` to ``/``, ``/shop/admin`` becomes ``/admin``."""
-    trace = Trace([path], entrance.sample_host)
-    if isinstance(route.action, Forward) and route.action.rewrite != Rewrite():
-        with suppress(MeshdError):
-            Hop(entrance, ()).forward(trace, route.match)
-    return trace.paths[-1]
+    host = entrance.virtual_host
+    assert host is not None
+    by_conditions = grouped((attrs.evolve(route.match, path=None), index) for index, route in enumerate(host.routes))
+    general = by_conditions.pop(RouteMatch(), [])
+    for indexes in ([], *by_conditions.values()):
+        routes = (host.routes[index] for index in sorted([*general, *indexes]))
+        matching = tuple(attrs.evolve(route, match=RouteMatch(route.match.path)) for route in routes)
+        yield Hop(attrs.evolve(entrance, virtual_host=attrs.evolve(host, routes=matching)), ())
 
 
 def admits_anybody(halves: Sequence[Snapshot], port: int, path: str) -> bool:
@@ -197,29 +208,54 @@ def admits_anybody(halves: Sequence[Snapshot], port: int, path: str) -> bool:
         if chain is not None and chain.tls is None:
             if chain.local_only is not None:
                 return False
-            return _passes_policies(entrance_of(chain, port), path)
+            return _admits_strangers(entrance_of(chain, port), [path])
     return False
 
 
-def _passes_policies(entrance: Entrance, path: str) -> bool:
-    """Whether some anonymous request passes both kinds of policies.
-
-    - If there are ALLOW policies, a rule must admit it without knowing the caller. ``to: methods: [GET]`` does, and
-      ``from: principals`` does not.
-    - No other protection may stop it, such as a Password of the sidecar for this path.
-    """
-    effects = [effect for listed in entrance.effects.values() for effect in listed]
-    allow_effects = [effect for effect in effects if effect.matching is Matching.ALLOW]
-    # The effect of an ALLOW policy without rules has a negative index, and admits nothing.
-    open_rules = [effect for effect in allow_effects if effect.index >= 0 and not effect.requires_login]
-    others = [effect for effect in entrance.login_effects if effect.matching is not Matching.ALLOW]
-    stopping = [effect for effect in others if effect.judges_strangers]
-    for request in _anonymous_requests(open_rules, entrance.port, path):
-        if allow_effects and not any(rule.matches_operation(request) for rule in open_rules):
-            continue
-        if not any(effect.matches_operation(request) for effect in stopping):
-            return True
+def _admits_strangers(entrance: Entrance, paths: Iterable[str]) -> bool:
+    """Whether some anonymous request passes the policies, passwords and lists of allowed clients."""
+    samples = Samples(HttpManager(filters=tuple(filter(None, map(_for_strangers, entrance.filters)))))
+    effects = (effect for listed in entrance.effects.values() for effect in listed)
+    open_rules = [effect for effect in effects if effect.matching is Matching.ALLOW and not effect.requires_login]
+    for path in paths:
+        for walk, reply in map(samples.walk, _anonymous_requests(open_rules, entrance.port, path)):
+            # An uncertain step is an authorizer, or a list that is not loaded.
+            if reply is None and not any(step.is_uncertain for step in walk.steps):
+                return True
     return False
+
+
+def _for_strangers(specification: FilterSpec) -> FilterSpec | None:
+    """A protection as it acts on a client that chooses the best headers; None if it does not stop such a client."""
+    match specification:
+        case Authorization(deny=deny, allow=allow):
+            return Authorization(_unavoidable(deny), allow and tuple(map(_with_headers_met, allow)))
+        case ExternalAuthorization(policies=policies) if _unavoidable(policies):
+            return attrs.evolve(specification, policies=_unavoidable(policies))
+        case Scoped(rule=rule) if _judges_strangers(rule) and admits_only_known(specification.filter):
+            return specification
+    return specification if admits_only_known(specification) else None
+
+
+def _unavoidable(policies: Iterable[AuthorizationPolicy]) -> tuple[AuthorizationPolicy, ...]:
+    return tuple(
+        attrs.evolve(policy, rules=tuple(rule for rule in policy.rules if _judges_strangers(rule)))
+        for policy in policies
+    )
+
+
+def _judges_strangers(rule: AuthorizationRule) -> bool:
+    """Whether an unknown client cannot avoid a rule with other headers or another address."""
+    return rule == _without_headers(rule) and not (rule.sources and all(map(names_clients, rule.sources)))
+
+
+def _with_headers_met(policy: AuthorizationPolicy) -> AuthorizationPolicy:
+    return attrs.evolve(policy, rules=tuple(map(_without_headers, policy.rules)))
+
+
+def _without_headers(rule: AuthorizationRule) -> AuthorizationRule:
+    conditions = tuple(condition for condition in rule.conditions if condition.key in _CONNECTION_KEYS)
+    return attrs.evolve(rule, conditions=conditions, pseudo_headers=())
 
 
 def _anonymous_requests(open_rules: Sequence[Effect], port: int, path: str) -> Iterator[Exchange]:

@@ -62,7 +62,7 @@ def _host_problems(site: Site, effects: Sequence[Effect]) -> Iterator[Problem]:
             continue
         if site.first.entrance.is_covered(effect, site.host):
             continue
-        for trace in filter(None, (site.follow(Sample("/")), *site.traces([effect]))):
+        for trace in (*site.follow(Sample("/")), *site.traces([effect])):
             if trace.host != site.host and trace.is_covered_by(effect.resource):
                 message = f"{site.host} is rewritten to {trace.host}, which is not in notHosts, so it is not exempt"
                 yield REWRITE_ENDS_EXEMPTION.problem(_SPEC, message)

@@ -1,28 +1,30 @@
-"""Sends sample requests through the compiled filters and routes of a gateway and a sidecar. Pure."""
+"""Sends sample requests through a gateway and a sidecar with the dry run (``explain/walk.py``). Pure.
+
+Only the filters that rewrite are run. The probe of each protection takes its place, and lets every request pass.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
 from itertools import chain, islice, product
 from typing import Any, Final, NamedTuple
 
 import attrs
 
-from meshd.analysis.explain.routing import main_destination
-from meshd.analysis.explain.walk import new_context
-from meshd.analysis.protections.effects import Effect, Matching, sample_request
+from meshd.analysis.explain.walk import Samples, build_dry_filters
+from meshd.analysis.protections.effects import Effect, Judged, sample_request
 from meshd.analysis.protections.entrances import Entrance
 from meshd.analysis.protections.examples import ANY_TEXT, match_examples, regex_examples
-from meshd.policy.authz.aliases import remember_url
-from meshd.policy.chain import build_filters
-from meshd.protocol.snapshot.filters import FilterSpec, HeaderPolicies, HeaderRule
-from meshd.protocol.snapshot.matches import RouteMatch, Step
+from meshd.net.http.headers import RequestHead
+from meshd.protocol.snapshot.filters import HeaderPolicies, HeaderRule
+from meshd.protocol.snapshot.listener import HttpManager
+from meshd.protocol.snapshot.matches import Recorder, RouteMatch
 from meshd.protocol.snapshot.nginx import NginxLocation
 from meshd.protocol.snapshot.route import Forward, Rewrite, Route
 from meshd.protocol.snapshot.spellings import canonical_path
-from meshd.proxy.http.router import CompiledVirtualHost, RouteEntry
-from meshd.request.exchange import Exchange
+from meshd.proxy.http.router import RouteEntry
+from meshd.request.exchange import Exchange, NamedFilter, Reply
 
 MAX_SAMPLES: Final = 400
 """The requests that are tried for one protection at one host, so that a large configuration does not delay the analysis."""
@@ -51,7 +53,10 @@ class Trace:
     paths: list[str]
     """The client's path, and the result of each rewrite."""
     host: str
-    service: str = ""
+    cluster: str = ""
+    """The destination that a route has selected."""
+    is_answered: bool = False
+    """Whether a filter has responded."""
     rewritten_by: str = ""
     arrivals: dict[str, str] = attrs.field(factory=dict)
     """The resources of the proxies that it has passed, each with the path that its proxy received."""
@@ -64,15 +69,19 @@ class Trace:
     @property
     def page(self) -> Page:
         """Where the request has ended."""
-        return Page(self.service, canonical_path(self.paths[-1].encode()))
+        return Page(self.cluster.rpartition("|")[2], canonical_path(self.paths[-1].encode()))
 
-    def note_url(self, exchange: Exchange, resource: str) -> None:
+    def note_url(self, head: RequestHead, resource: str) -> None:
         """Record the host and the path after a resource has had the request."""
-        self.host = exchange.request.authority.decode(errors="replace")
-        path = exchange.request.path.decode(errors="replace")
+        self.host = head.authority.decode(errors="replace")
+        path = head.path.decode(errors="replace")
         if path != self.paths[-1]:
             self.paths.append(path)
             self.rewritten_by = resource
+
+    def copy(self) -> Trace:
+        """An independent copy, for one of several destinations."""
+        return attrs.evolve(self, paths=[*self.paths], arrivals={**self.arrivals}, covered_by={*self.covered_by})
 
     def __str__(self) -> str:
         return f"{self.rewritten_by} rewrites {self.paths[0]} to {self.paths[-1]}"
@@ -84,11 +93,14 @@ class Hop:
 
     entrance: Entrance
     effects: Sequence[Effect]
-    _filters: dict[int, Any] = attrs.field(factory=dict)
 
     @cached_property
-    def _router(self) -> CompiledVirtualHost | None:
-        return None if self.entrance.virtual_host is None else CompiledVirtualHost(self.entrance.virtual_host)
+    def _samples(self) -> Samples:
+        policies = [spec for spec in self.entrance.filters if isinstance(spec, HeaderPolicies) and self._header_rules]
+        host = self.entrance.virtual_host
+        filters: Any = (*policies, *self.effects)
+        has_locations = host is not None and any(map(_locations, host.routes))
+        return Samples(HttpManager(filters=filters, records_headers=has_locations), host, _build_probes)
 
     @cached_property
     def _header_rules(self) -> list[HeaderRule]:
@@ -112,56 +124,53 @@ class Hop:
             samples += [Sample(path if ANY_TEXT in path else path + ANY_TEXT, conditions) for path in paths]
         return samples
 
-    def forward(self, trace: Trace, match: RouteMatch) -> str | None:
-        """Pass a request on, in the proxy's order. Returns the cluster of its route; None if the proxy responds."""
+    def forward(self, trace: Trace, match: RouteMatch) -> Iterator[Trace]:
+        """The request at each destination of its route, whatever the weight is. A sidecar has one destination."""
         exchange = sample_request(trace.host, self.entrance.port, trace.paths[-1], is_tls=self.entrance.is_tls)
         _meet_conditions(exchange, match)
         for effect in self.effects:
             trace.arrivals.setdefault(effect.resource, trace.paths[-1])
-        if not self._apply_header_policies(exchange, trace):
-            return None
-        exchange.reroute = False
-        entry = self._router.select(exchange.request) if self._router else None
-        exchange.route = entry.route if isinstance(entry, RouteEntry) else None
-        trace.covered_by.update(effect for effect in self.effects if effect.matches_url(exchange))
-        if entry is None:
-            return ""
-        if not isinstance(entry, RouteEntry) or entry.forward is None:
-            return None
-        if not self._apply_locations(entry.route, exchange, trace):
-            return None
-        target, _ = main_destination(entry, entry.forward)
-        target.edit_request(exchange, exchange.request)
-        trace.note_url(exchange, entry.route.origin.resource)
-        return target.cluster
+        judged = Judged()
+        exchange.set_state(judged)
+        exchange.set_state(trace)
+        walk, reply = self._samples.walk(exchange)
+        trace.covered_by |= judged
+        trace.is_answered = trace.is_answered or reply is not None
+        if self.entrance.virtual_host is None:
+            yield trace
+        elif isinstance(walk.entry, RouteEntry):
+            for target in walk.entry.targets:
+                head, branch = exchange.request.copy(), trace.copy()
+                target.edit_request(exchange, head)
+                branch.note_url(head, walk.entry.route.origin.resource)
+                branch.cluster = target.cluster
+                yield branch
 
-    def _apply_header_policies(self, exchange: Exchange, trace: Trace) -> bool:
-        if not self._header_rules:
-            return True
-        policies = (spec for spec in self.entrance.filters if isinstance(spec, HeaderPolicies))
-        return all(self._run_filter(spec, exchange, trace) for spec in policies)
 
-    def _apply_locations(self, route: Route, exchange: Exchange, trace: Trace) -> bool:
-        """After each rewrite of ingress-nginx, the proxy tests the scopes again."""
-        for location in _locations(route):
-            remember_url(exchange)
-            if not self._run_filter(location, exchange, trace):
-                return False
-            repeated = (effect for effect in self.effects if effect.matching is Matching.SCOPE)
-            trace.covered_by.update(effect for effect in repeated if effect.matches_url(exchange))
-        return True
+@attrs.frozen
+class _Rewriter:
+    """Records the URL after each rule of a filter."""
 
-    def _run_filter(self, spec: FilterSpec, exchange: Exchange, trace: Trace) -> bool:
-        """Return whether the request continues."""
+    item: Any
+    resource: str
 
-        def record(step: Step) -> None:
-            trace.note_url(exchange, step.resource)
+    def explain(self, exchange: Exchange, _record: Recorder) -> Reply | None:
+        trace = exchange.get_state(Trace)
+        assert trace is not None
+        reply: Reply | None = self.item.explain(exchange, lambda step: trace.note_url(exchange.request, step.resource))
+        trace.note_url(exchange.request, self.resource)
+        return reply
 
-        if id(spec) not in self._filters:
-            self._filters[id(spec)] = build_filters((spec,), new_context())[-1].item
-        reply = self._filters[id(spec)].explain(exchange, record)
-        trace.note_url(exchange, getattr(spec, "resource", ""))
-        return reply is None
+
+def _build_probes(parts: Collection[Any]) -> tuple[NamedFilter, ...]:
+    filters = []
+    for part in parts:
+        if isinstance(part, Effect):
+            filters.append(part.probe)
+        elif isinstance(part, HeaderPolicies) or (isinstance(part, NginxLocation) and part.rewrite):
+            rewriter: Any = _Rewriter(build_dry_filters((part,))[-1].item, getattr(part, "resource", ""))
+            filters.append(NamedFilter("", rewriter))
+    return tuple(filters)
 
 
 def _locations(route: Route) -> list[NginxLocation]:
@@ -205,27 +214,23 @@ class Site:
         )
         return [*dict.fromkeys(islice(chain(own, later, both), MAX_SAMPLES))]
 
-    def follow(self, sample: Sample) -> Trace | None:
-        """None if no service gets the request."""
-        trace = Trace([sample.path], self.host)
-        cluster = self.first.forward(trace, sample.match)
-        if cluster is None:
-            return None
-        sidecar = self.sidecars.get(cluster)
-        if sidecar is not None and sidecar.forward(trace, sample.match) is None:
-            return None
-        trace.service = cluster.rpartition("|")[2]
-        return trace
+    def follow(self, sample: Sample) -> list[Trace]:
+        """The request at each service that gets it."""
+        traces: list[Trace] = []
+        for trace in self.first.forward(Trace([sample.path], self.host), sample.match):
+            sidecar = None if trace.is_answered else self.sidecars.get(trace.cluster)
+            traces += [trace] if sidecar is None else sidecar.forward(trace, sample.match)
+        return [trace for trace in traces if not trace.is_answered]
 
     def traces(self, effects: Iterable[Effect]) -> list[Trace]:
         """The requests for the paths that some effects name, and those that may end at the same pages."""
         matches = [match for effect in effects for match in (*effect.protected.paths, *effect.protected.not_paths)]
         named = [path for match in matches for path in match_examples(match, "")[:1] if path.startswith("/")]
-        direct = [*filter(None, (self.follow(Sample(path)) for path in named))]
+        direct = [trace for path in named for trace in self.follow(Sample(path))]
         paths = dict.fromkeys([*named, *(path for trace in direct for path in trace.paths)])
         samples = dict.fromkeys(islice(chain(map(Sample, paths), self._variants(paths)), MAX_SAMPLES))
         pages = {canonical_path(path.encode()) for path in paths}
-        traces = filter(None, map(self.follow, samples))
+        traces = chain.from_iterable(map(self.follow, samples))
         return [trace for trace in traces if any(canonical_path(path.encode()) in pages for path in trace.paths)]
 
     def _variants(self, paths: Iterable[str]) -> Iterator[Sample]:
