@@ -13,7 +13,7 @@ reports repeat its kind with the count 0, so that it stays in the record.
 
 from __future__ import annotations
 
-from collections import Counter, deque
+from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import islice
@@ -62,18 +62,13 @@ _BUCKETS: Final = 24
 """Durations are counted by their number of bits in milliseconds; the last bucket also has all longer ones."""
 _ORIGINAL_PATH: Final = b"x-envoy-original-path"
 
-Store = Callable[[float], None]
-"""Stores the duration of a call in seconds."""
-_IGNORE: Final[Store] = deque[float](maxlen=0).append
-"""For calls that another proxy counts."""
-
 
 @attrs.define(eq=False)
 class _Calls:
     """The calls of one kind since the last report."""
 
-    example: str
-    """The ID of one of the requests."""
+    request_id: bytes = b""
+    """That of the latest request, because proxies keep only their last ones."""
     new: list[float] = attrs.Factory(list)
     """Durations in seconds that are not counted yet."""
     buckets: dict[int, int] = attrs.Factory(dict)
@@ -84,6 +79,15 @@ class _Calls:
             bucket = min(bits, _BUCKETS - 1)
             self.buckets[bucket] = self.buckets.get(bucket, 0) + number
         self.new.clear()
+
+    def example(self) -> str:
+        """The ID for the record."""
+        text = self.request_id.decode("ascii", "replace")[:MAX_TEXT_LENGTH]
+        return text if text.isprintable() else ""
+
+
+_IGNORED: Final = _Calls()
+"""For calls that another proxy counts."""
 
 
 @attrs.frozen(eq=False)
@@ -111,7 +115,7 @@ class CallCounter:
         self.names: ComparedNames | None = None
         """What to record of requests; None: nothing is counted."""
         self._kinds: dict[CallKind, _Calls] = {}
-        self._stores: dict[tuple[object, ...], Store] = {}
+        self._by_request: dict[tuple[object, ...], _Calls] = {}
         self._keys_without_path: set[tuple[object, ...]] = set()
         self._stored = 0
         self._open: dict[Exchange, CallKind | None] = {}
@@ -162,7 +166,7 @@ class CallCounter:
         kinds = {kind: calls for kind, calls in self._kinds.items() if calls.buckets}
         # An open call has no duration yet, and `meshd why` does not know it.
         kinds |= {
-            kind: _Calls("") for kind in dict.fromkeys(self._open.values()) if kind is not None and kind not in kinds
+            kind: _Calls() for kind in dict.fromkeys(self._open.values()) if kind is not None and kind not in kinds
         }
         streams = {kind for exchange, kind in self._open.items() if exchange.request.method and _streams(exchange)}
         recorded = tuple(
@@ -172,7 +176,7 @@ class CallCounter:
                 since,
                 now,
                 *_times(calls.buckets),
-                calls.example,
+                calls.example(),
                 has_streams=kind in streams,
             )
             for kind, calls in kinds.items()
@@ -193,7 +197,7 @@ class CallCounter:
         self._stored = 0
 
     def _forget(self) -> None:
-        self._stores.clear()
+        self._by_request.clear()
         self._keys_without_path.clear()
 
     def _read(self, proxy: _Reporter, exchanges: Iterator[Exchange], now: float) -> None:
@@ -206,7 +210,7 @@ class CallCounter:
         if self._stored > MAX_PENDING_DURATIONS:
             self._count()
         headers = [name.encode() for name in names.headers]
-        stores, claims = self._stores, names.claims
+        by_request, claims = self._by_request, names.claims
         for exchange in exchanges:
             request, connection = exchange.request, exchange.connection
             if PROBE_HEADER in request.headers.names and is_probe(exchange):
@@ -219,30 +223,31 @@ class CallCounter:
                 key = (*key, *map(request.headers.get, headers))
             if claims:
                 key = (*key, _claims(request, claims))
-            store = stores.get(key) or self._compute(proxy, exchange, names, key)
-            store(exchange.ended - exchange.started)
+            calls = by_request.get(key) or self._compute(proxy, exchange, names, key)
+            if calls is not _IGNORED:
+                calls.new.append(exchange.ended - exchange.started)
+                calls.request_id = exchange.request_id
 
-    def _compute(self, proxy: _Reporter, exchange: Exchange, names: ComparedNames, key: tuple[object, ...]) -> Store:
-        """How to store the duration of a call. It is ignored if there is no time or no space for the kind."""
+    def _compute(self, proxy: _Reporter, exchange: Exchange, names: ComparedNames, key: tuple[object, ...]) -> _Calls:
+        """Where to store a call. It is ignored if there is no time or no space for the kind."""
         key_without_path = key[1:]
         if self._computed >= MAX_COMPUTED_PER_SECOND and key_without_path in self._keys_without_path:
-            return _IGNORE
+            return _IGNORED
         self._computed += 1
-        if len(self._stores) >= MAX_CACHED_REQUESTS:
+        if len(self._by_request) >= MAX_CACHED_REQUESTS:
             self._forget()
         self._keys_without_path.add(key_without_path)
         kind = kind_of(proxy.node, proxy.served, exchange, names)
         if kind is None:
-            self._stores[key] = _IGNORE
-            return _IGNORE
+            self._by_request[key] = _IGNORED
+            return _IGNORED
         calls = self._kinds.get(kind)
         if calls is None:
             if len(self._kinds) >= MAX_PENDING_KINDS:
-                return _IGNORE
-            example = exchange.request_id.decode("ascii", "replace")[:MAX_TEXT_LENGTH]
-            calls = self._kinds[kind] = _Calls(example if example.isprintable() else "")
-        store = self._stores[key] = calls.new.append
-        return store
+                return _IGNORED
+            calls = self._kinds[kind] = _Calls()
+        self._by_request[key] = calls
+        return calls
 
 
 def _is_established(exchange: Exchange, now: float) -> bool:

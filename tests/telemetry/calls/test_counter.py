@@ -69,6 +69,14 @@ def test_the_calls_to_a_service() -> None:
     assert found == RecordedCalls(EXPECTED, 3, 1000.0, 1000.0, (16.0,), (3,), "id-1")
 
 
+def test_the_example_is_the_latest_request() -> None:
+    counter = CallCounter(lambda: 1000.0)
+    counter.want(ComparedNames())
+    for request_ids in ([b"id-1", b"id-2"], [b"id-3"]):
+        observe(counter, [exchange(request_id=request_id) for request_id in request_ids])
+        assert [calls.example.encode() for calls in counter.take()] == request_ids[-1:]
+
+
 def test_nothing_is_counted_unless_the_control_plane_wants_it() -> None:
     assert counted(exchange(), names=None) == ()
 
