@@ -22,8 +22,9 @@ from meshd.analysis.traffic.changes import ChangedResources
 from meshd.analysis.traffic.fields import comparing_rules, secret_names_of
 from meshd.analysis.traffic.names import calls_text, destination_name
 from meshd.analysis.traffic.narrowing import Narrowing, group_calls
+from meshd.analysis.traffic.outcomes import CallOutcome, Result, Rule, find_moves, has_succeeded
 from meshd.analysis.traffic.search import TimeLimitReached, Variant, VariantSearch
-from meshd.analysis.traffic.simulation import Callers, CallOutcome, Rule
+from meshd.analysis.traffic.simulation import Callers
 from meshd.analysis.traffic.values import LIST_SEPARATOR, Part, Place, token_claims
 from meshd.analysis.traffic.variants import PossibleRequest, plain_request
 from meshd.errors import ConfigError
@@ -36,6 +37,8 @@ from meshd.text import first_names
 from meshd.unknown import Unknown
 
 TIMEOUT_STATUS: Final = 504
+GRPC_STATUS: Final = 200
+"""Also that of a refused gRPC call."""
 MAX_REASONS: Final = 10
 GUARD_HINT: Final = "apply the change with --guard, which watches the real calls"
 RECORD_HINT: Final = (
@@ -68,16 +71,25 @@ class AffectedCalls:
 
     calls: RecordedCalls
     effect: Effect
-    count: int
-    """The number of affected calls."""
     assumed: str = ""
     """The condition for the effect that the record does not have, such as ``with header end-user: jason``. "" if the
     effect is certain."""
 
     @property
+    def count(self) -> int:
+        """The number of affected calls."""
+        return affected_count([self])
+
+    @property
     def fails(self) -> bool:
         """Whether it is certain that calls that succeed now would fail."""
         return self.effect.fails and not self.assumed
+
+
+def affected_count(affected: Iterable[AffectedCalls]) -> int:
+    """The number of calls in some shares. Only their sum is rounded, because many kinds have just one call."""
+    total = sum(each.calls.count * each.effect.percent / 100 for each in affected)
+    return max(1, round(total)) if total else 0
 
 
 @attrs.frozen
@@ -101,7 +113,7 @@ class Comparison:
     @property
     def failing(self) -> int:
         """The number of calls that succeed now and would certainly fail."""
-        return sum(each.count for each in self.affected if each.fails)
+        return affected_count(each for each in self.affected if each.fails)
 
 
 class _Doubt(NamedTuple):
@@ -115,18 +127,28 @@ class _Doubt(NamedTuple):
 class _Findings:
     affected: list[AffectedCalls] = attrs.Factory(list)
     unevaluated: list[tuple[RecordedCalls, str]] = attrs.Factory(list)
-    doubts: list[tuple[_Doubt, RecordedCalls]] = attrs.Factory(list)
+    doubts: dict[tuple[_Doubt, CallKind], AffectedCalls] = attrs.Factory(dict)
     left_out: list[RecordedCalls] = attrs.Factory(list)
+
+    def add_doubt(self, doubt: _Doubt, calls: RecordedCalls, percent: float = 100.0) -> None:
+        known = self.doubts.get((doubt, calls.kind))
+        if known is None or known.effect.percent < percent:
+            self.doubts[doubt, calls.kind] = AffectedCalls(calls, Effect("may fail", percent=percent))
 
     def unknown(self) -> Iterator[Unknown]:
         if self.left_out:
             hint = "use a file from `meshd propose record`, which has no time limit"
             yield Unknown(f"the time limit was reached before {calls_text(self.left_out)} could be evaluated", hint)
-        groups = sorted(grouped(self.doubts).items(), key=lambda group: -sum(each.count for each in group[1]))
-        for doubt, calls in groups[:MAX_REASONS]:
-            yield Unknown(f"{calls_text(calls)} may fail: {doubt.reason}", doubt.hint)
-        if others := [each for _, calls in groups[MAX_REASONS:] for each in calls]:
-            yield Unknown(f"{calls_text(others)} may fail for other reasons", "test a part of the change")
+        by_doubt = grouped((doubt, affected) for (doubt, _), affected in self.doubts.items())
+        groups = sorted(by_doubt.items(), key=lambda group: -affected_count(group[1]))
+        for doubt, affected in groups[:MAX_REASONS]:
+            yield Unknown(f"{_affected_text(affected)} may fail: {doubt.reason}", doubt.hint)
+        if others := [each for _, affected in groups[MAX_REASONS:] for each in affected]:
+            yield Unknown(f"{_affected_text(others)} may fail for other reasons", "test a part of the change")
+
+
+def _affected_text(affected: Sequence[AffectedCalls]) -> str:
+    return calls_text([each.calls for each in affected], affected_count(affected))
 
 
 def compare(
@@ -168,7 +190,7 @@ def compare(
             else:
                 judge.add(each)
     failing = (each.calls for each in findings.affected if each.fails)
-    endangered = (*failing, *(each for _, each in findings.doubts), *findings.left_out)
+    endangered = (*failing, *(each.calls for each in findings.doubts.values()), *findings.left_out)
     return Comparison(
         requests=sum(each.count for each in recorded),
         kinds=len(recorded),
@@ -225,15 +247,19 @@ class _Judge:
         except ConfigError as error:
             self._add_unevaluated(calls, error.message, matters=self._is_at_stake(calls.kind))
             return
-        if not _has_succeeded(calls.kind):
+        if not has_succeeded(calls.kind):
             unproven = None
         if consistent := _consistent(variants, calls.kind):
             self._add_effects(calls, consistent, unproven)
         elif not self.are_invented:
             # They were recorded with an earlier configuration, or the files are incomplete.
             self._add_effects(calls, variants, unproven)
-            differs = any(not each.after.served and each.after.status != each.before.status for each in variants)
-            reason = f"they succeeded, but the current configuration does not serve them: {variants[0].before.reason}"
+            differs = any(
+                not each.after.served and each.after.best.status != each.before.best.status for each in variants
+            )
+            reason = (
+                f"they succeeded, but the current configuration does not serve them: {variants[0].before.best.reason}"
+            )
             self._add_unevaluated(calls, reason, matters=differs)
 
     def _is_at_stake(self, kind: CallKind) -> bool:
@@ -252,32 +278,30 @@ class _Judge:
 
     def _add_unevaluated(self, calls: RecordedCalls, reason: str, *, matters: bool) -> None:
         self.findings.unevaluated.append((calls, reason))
-        if matters and _has_succeeded(calls.kind):
+        if matters and has_succeeded(calls.kind):
             hint = "complete the current configuration, test a shorter time, or apply the change with --guard"
-            self.findings.doubts.append((_Doubt(reason, hint), calls))
+            self.findings.add_doubt(_Doubt(reason, hint), calls)
 
     def _add_effects(self, calls: RecordedCalls, variants: Sequence[Variant], unproven: Part | None) -> None:
         results = [(each.request, list(self._effects_of(each, calls))) for each in variants]
         failures = [[each for each in effects if each.fails] for _, effects in results]
         if unproven is not None and (all(failures) or not any(failures)):
             reason = f"the record does not have the exact {unproven}, and its regular expressions are too complex to try all cases"
-            self.findings.doubts.append((_Doubt(reason, GUARD_HINT), calls))
+            self.findings.add_doubt(_Doubt(reason, GUARD_HINT), calls)
         if all(failures):
             results = _with_least_failure(results, failures)
         for effect, requests in grouped((each, request) for request, effects in results for each in effects).items():
             others = [request for request, effects in results if effect not in effects]
             parts, assumed = self._condition(requests, others) if others and not effect.needs else ((), "")
             if doubt := None if all(failures) else _doubt(effect, parts):
-                self.findings.doubts.append((doubt, calls))
+                self.findings.add_doubt(doubt, calls, effect.percent)
             assumed = assumed or _tried_text(effect, unproven)
             if not effect.needs:
-                self.findings.affected.append(
-                    AffectedCalls(calls, effect, _affected_count(calls.count, effect.percent), assumed)
-                )
+                self.findings.affected.append(AffectedCalls(calls, effect, assumed))
 
     def _effects_of(self, variant: Variant, calls: RecordedCalls) -> Iterator[Effect]:
         yield from _effects(variant.before, variant.after, calls, self.changed)
-        if variant.before.served and variant.after.served and _has_succeeded(calls.kind):
+        if variant.before.served and variant.after.served and has_succeeded(calls.kind):
             checks = (each for each in variant.new_checks if not each.has_room_for(self.total))
             yield from dict.fromkeys(Effect("may fail", rule=Rule(each.resource), needs=each.needs) for each in checks)
 
@@ -305,13 +329,14 @@ def _with_least_failure(
 
 def _consistent(variants: Sequence[Variant], kind: CallKind) -> Sequence[Variant]:
     """The requests with which the present configuration gives the recorded result."""
-    if not _has_succeeded(kind):
-        return [each for each in variants if each.before.served != kind.refused] or variants
+    if not has_succeeded(kind):
+        return [
+            each for each in variants if (each.before.has_failure if kind.refused else each.before.served)
+        ] or variants
     served = [each for each in variants if each.before.served]
     # The routes may have changed since the calls. Then no request fits, and all stay.
-    served = [each for each in served if each.before.status in {0, kind.status}] or served
-    suffix = f"|{kind.service}"
-    arrived = [each for each in served if any(name.endswith(suffix) for name, _ in each.before.destinations)]
+    served = [each for each in served if each.before.best.status in {0, kind.status}] or served
+    arrived = [each for each in served if any(result.goes_to(kind.service) for result in each.before.results)]
     return served if kind.gateway else arrived or served
 
 
@@ -349,29 +374,28 @@ def _value_text(part: Part, request: PossibleRequest, secrets: frozenset[str]) -
     return f"{part} {value}".rstrip()
 
 
-def _affected_count(count: int, percent: float) -> int:
-    return max(1, round(count * percent / 100)) if count else 0
-
-
 def _effects(
     before: CallOutcome, after: CallOutcome, calls: RecordedCalls, changed: ChangedResources
 ) -> Iterator[Effect]:
+    """The differences for the calls of a kind, each with its share of them."""
     if before == after:
         return
-    rule = _responsible_rule((after, before), changed)
-    if before.served != after.served or not after.served:
-        if (before.served, before.status) != (after.served, after.status):
-            yield _verdict_effect(before, after, _has_succeeded(calls.kind), rule)
+    shares = []
+    for old, new, percent in find_moves(before, after, calls.kind):
+        for effect in _result_effects(old, new, calls, _responsible_rule((new, old), changed)):
+            shares.append((attrs.evolve(effect, percent=0.0), percent * effect.percent / 100))
+    for effect, percents in grouped(shares).items():
+        yield attrs.evolve(effect, percent=round(sum(percents), 8))
+
+
+def _result_effects(before: Result, after: Result, calls: RecordedCalls, rule: Rule | None) -> Iterator[Effect]:
+    if not (before.served and after.served):
+        yield from _verdict_effects(before, after, calls.kind, rule)
         return
     if after.status != before.status:
         yield Effect(f"would get {after.status or 'the response of the service'}", rule=rule)
-    shares = dict(before.destinations)
-    for name, percent in after.destinations:
-        increase = percent - shares.get(name, 0.0)
-        if increase > 0:
-            yield Effect(f"would go to {destination_name(name, calls.kind.service)}", percent=increase, rule=rule)
-    if after.failing > before.failing:
-        yield Effect("would fail", _has_succeeded(calls.kind), after.failing - before.failing, rule)
+    if after.destination and after.destination != before.destination:
+        yield Effect(f"would go to {destination_name(after.destination, calls.kind.service)}", rule=rule)
     if after.timeout != before.timeout:
         yield _timeout_effect(after.timeout, before.timeout, calls, rule)
         if _may_exceed(after.timeout, before.timeout, calls):
@@ -385,16 +409,17 @@ def _effects(
             yield Effect(f"would have {name}: {new} ({present})", rule=rule)
 
 
-def _has_succeeded(kind: CallKind) -> bool:
-    """Whether the recorded calls succeeded. The status of a TCP connection is 0."""
-    return not kind.refused and (0 < kind.status < 400 or not kind.method)
-
-
-def _verdict_effect(before: CallOutcome, after: CallOutcome, succeeded: bool, rule: Rule | None) -> Effect:  # noqa: FBT001
+def _verdict_effects(before: Result, after: Result, kind: CallKind, rule: Rule | None) -> Iterator[Effect]:
+    if (before.served, before.status) == (after.served, after.status):
+        return
+    text = f"would get {after.status}" if after.status else "would fail, because the connection is closed"
     if after.served:
-        return Effect(f"would be served (now: {before.status or 'the connection is closed'})", rule=rule)
-    result = f"would get {after.status}" if after.status else "would fail, because the connection is closed"
-    return Effect(result, before.served and succeeded, rule=rule)
+        yield Effect(f"would be served (now: {before.status or 'the connection is closed'})", rule=rule)
+    elif has_succeeded(kind):
+        yield Effect(text, fails=before.served, rule=rule)
+    elif after.status != kind.status and not (kind.refused and kind.status == GRPC_STATUS):
+        # The other calls have already got this result, with an earlier configuration.
+        yield Effect(f"{text} (now: {kind.status or 'no response'})", rule=rule)
 
 
 def _timeout_effect(timeout: float, before: float, calls: RecordedCalls, rule: Rule | None) -> Effect:
@@ -407,7 +432,7 @@ def _timeout_effect(timeout: float, before: float, calls: RecordedCalls, rule: R
     )
     if timeout and total and slow and (not before or timeout < before):
         text = f"would get {TIMEOUT_STATUS}, because they take longer than {timeout:g} s"
-        return Effect(text, _has_succeeded(calls.kind), 100 * slow / total, rule)
+        return Effect(text, has_succeeded(calls.kind), 100 * slow / total, rule)
     new, old = [f"{each:g} s" if each else "none" for each in (timeout, before)]
     return Effect(f"would have the timeout {new} (now: {old})", rule=rule)
 
@@ -415,7 +440,7 @@ def _timeout_effect(timeout: float, before: float, calls: RecordedCalls, rule: R
 def _may_exceed(timeout: float, before: float, calls: RecordedCalls) -> bool:
     """Whether a shorter timeout is below the upper bound of some recorded durations."""
     is_shorter = bool(timeout) and (not before or timeout < before)
-    return is_shorter and _has_succeeded(calls.kind) and max(calls.times, default=0.0) > timeout * 1000
+    return is_shorter and has_succeeded(calls.kind) and max(calls.times, default=0.0) > timeout * 1000
 
 
 def _bucket_lower_bound(bucket_bound: float) -> float:
@@ -424,7 +449,7 @@ def _bucket_lower_bound(bucket_bound: float) -> float:
     return DURATION_BUCKETS[index - 1] if index else 0.0
 
 
-def _responsible_rule(outcomes: Iterable[CallOutcome], changed: ChangedResources) -> Rule | None:
+def _responsible_rule(results: Iterable[Result], changed: ChangedResources) -> Rule | None:
     """The rule that most likely causes the difference: a changed one, if the explanations mention one."""
-    rules = [rule for outcome in outcomes for rule in outcome.rules]
+    rules = [rule for result in results for rule in result.rules]
     return next((rule for rule in rules if rule.resource in changed.names), next(iter(rules), None))

@@ -23,10 +23,10 @@ def call_label(calls: Iterable[RecordedCalls]) -> str:
     return " ".join(filter(None, (f"{short_caller(kinds[0])} → {short_service(kinds[0].service)}", methods, paths)))
 
 
-def calls_text(calls: Sequence[RecordedCalls]) -> str:
-    """The number of calls, with the most frequent ones as examples."""
+def calls_text(calls: Sequence[RecordedCalls], count: int = 0) -> str:
+    """The number of calls, with the most frequent ones as examples. ``count``: if only a part of them is meant."""
     examples = dict.fromkeys(call_label([each]) for each in sorted(calls, key=lambda each: -each.count))
-    return f"{count_text(sum(each.count for each in calls), 'call')} ({first_names(examples)})"
+    return f"{count_text(count or sum(each.count for each in calls), 'call')} ({first_names(examples)})"
 
 
 def short_service(host: str) -> str:

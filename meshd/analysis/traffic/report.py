@@ -8,7 +8,7 @@ from typing import Any, Final
 
 import attrs
 
-from meshd.analysis.traffic.comparison import AffectedCalls, Comparison
+from meshd.analysis.traffic.comparison import AffectedCalls, Comparison, affected_count
 from meshd.analysis.traffic.names import call_label, count_text, short_caller
 from meshd.protocol.messages.calls import RecordedCalls
 
@@ -61,19 +61,26 @@ def _effect_lines(affected: Iterable[AffectedCalls]) -> Iterator[str]:
     groups: dict[tuple[object, ...], list[AffectedCalls]] = {}
     for each in affected:
         kind, effect = each.calls.kind, each.effect
-        key = (effect.text, effect.rule, each.assumed, round(effect.percent, 2), short_caller(kind), kind.service)
+        key = (
+            effect.text,
+            effect.fails,
+            effect.rule,
+            each.assumed,
+            round(effect.percent, 2),
+            short_caller(kind),
+            kind.service,
+        )
         groups.setdefault(key, []).append(each)
-    for group in sorted(
-        groups.values(), key=lambda group: (not group[0].effect.fails, -sum(each.count for each in group))
-    ):
+    for group in sorted(groups.values(), key=lambda group: (not group[0].effect.fails, -affected_count(group))):
         first = group[0]
-        count = sum(each.count for each in group)
+        count = affected_count(group)
         share = f"{first.effect.percent:.3g} % ({count:,})" if first.effect.percent < 100 else f"{count:,}"
         rule = first.effect.rule
         location = f" ({rule.file})" if rule is not None and rule.file else ""
         reason = f", {rule.resource}{location}" if rule is not None else ""
         condition = f", {first.assumed}" if first.assumed else ""
-        example = next((each.calls.example for each in group if each.calls.example), "")
+        # Proxies keep only their last requests.
+        example = max((each.calls for each in group), key=lambda calls: (bool(calls.example), calls.last)).example
         suffix = f" [{example}]" if example else ""
         yield f"{share} {first.effect.text}: {call_label([each.calls for each in group])}{condition}{reason}{suffix}"
 

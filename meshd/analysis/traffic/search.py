@@ -32,7 +32,8 @@ from meshd.analysis.traffic.choices import (
     filter_choices,
     route_choice,
 )
-from meshd.analysis.traffic.simulation import CallConfiguration, CallOutcome
+from meshd.analysis.traffic.outcomes import CallOutcome
+from meshd.analysis.traffic.simulation import CallConfiguration
 from meshd.analysis.traffic.values import Classes, Condition, Coverage, Part, Place, Value, distinct_paths
 from meshd.analysis.traffic.variants import (
     HOST,
@@ -323,8 +324,8 @@ class VariantSearch:
             raise TimeLimitReached
         sides = (self.before, self.after)
         before, after = (side.outcome(kind, request, self.before) for side in sides)
-        if kind.gateway and after.served and before.destinations != after.destinations:
-            # The record has the gateway's calls only to its present destinations.
+        if kind.gateway and after.served and _forwarded(before) != _forwarded(after):
+            # The services have recorded the gateway's calls only as it sends them now.
             further = [side.outcome(kind, request, further=True) for side in sides]
             before, after = further if further[0].served == before.served else (before, after)
         old, new = ([self._arrival(hop, request) for hop in each.hops if hop.snapshot] for each in (before, after))
@@ -384,6 +385,12 @@ class VariantSearch:
         return list(by_matches.values())
 
 
+def _forwarded(outcome: CallOutcome) -> list[object]:
+    return [
+        (each.cluster, each.percent, each.rewritten, each.headers) for each in map(attrgetter("decision"), outcome.hops)
+    ]
+
+
 def _unproven_part(variants: Sequence[Variant], coverages: Iterable[tuple[Part, Coverage]]) -> Part | None:
     """A part whose missing classes may have another result with the change."""
     coverage, part = min(((coverage, part) for part, coverage in coverages), default=(Coverage.ALL, None))
@@ -395,7 +402,7 @@ def _unproven_part(variants: Sequence[Variant], coverages: Iterable[tuple[Part, 
         return part
     # A value that meets several matches takes the branch of one of them, which was tried.
     takes_same_branch = all(variant.is_unchanged(attrgetter("choices", "rules.paths")) for variant in variants)
-    has_failure = any(variant.after.failing or not variant.after.served for variant in variants)
+    has_failure = any(variant.after.has_failure for variant in variants)
     return part if has_failure and not takes_same_branch else None
 
 

@@ -1,4 +1,4 @@
-"""The result of a recorded call with a given configuration, by the code of `meshd explain`. Pure.
+"""The result of a recorded call with a given configuration, by the dry run of `meshd explain`. Pure.
 
 A call from a sidecar is followed from the sidecar of its caller to that of the service. Calls from gateways and from
 clients without a sidecar are evaluated where they arrive, because the route of a gateway depends on the host of the
@@ -7,26 +7,26 @@ original request. The gateway itself records that request.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from functools import cached_property
-from typing import Any, Final, NamedTuple
+from typing import Any, NamedTuple
 
 import attrs
 
 from meshd.analysis.explain.config import Account, MeshConfiguration, address_of
-from meshd.analysis.explain.decision import SERVED_VERDICTS, Decision, DestinationShare
+from meshd.analysis.explain.decision import SERVED_VERDICTS
 from meshd.analysis.explain.first_hop import DecidingProxy, infer_call_addresses, is_gateway
-from meshd.analysis.explain.hops import Hop, Outcome, decide_hop, explain, trace_hops
+from meshd.analysis.explain.hops import Hop, Outcome, explain, trace_call
 from meshd.analysis.explain.hosts import resolve_call_address
 from meshd.analysis.explain.request import Call, ExplainRequest, RequestOptions
+from meshd.analysis.traffic.outcomes import CallOutcome, Result
 from meshd.analysis.traffic.values import Place
 from meshd.analysis.traffic.variants import PossibleRequest
-from meshd.config.kinds.networking.virtual_service import VirtualService
 from meshd.config.model.discovery.services import Service
+from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.hosts import MESH, covers, resolve
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
-from meshd.config.model.resource import NamedResource
 from meshd.config.model.routing.rules import gateways_of
 from meshd.errors import ConfigError
 from meshd.grouping import grouped
@@ -34,44 +34,8 @@ from meshd.protocol.messages.calls import CallKind
 from meshd.protocol.snapshot.matches import Direction
 from meshd.request.exchange import namespace_of
 
-_RELEVANT_STEPS: Final = frozenset(
-    {"authorization", "route", "filter", "provider", "tls", "tcp", "cluster", "virtual_host"}
-)
-"""The steps of an explanation whose resource can change the result of a call."""
-
-
-@attrs.frozen
-class Rule:
-    """A rule, or the resource that contains it."""
-
-    resource: str
-    """``Kind namespace/name``."""
-    file: str = ""
-    """``file:line``."""
-
-
-@attrs.frozen
-class CallOutcome:
-    """What happens to a call."""
-
-    served: bool = True
-    status: int = 0
-    """The status of a response that the mesh creates; 0 if the service responds, or if the connection is closed."""
-    reason: str = ""
-    """Why the call is not served."""
-    destinations: tuple[tuple[str, float], ...] = ()
-    """The names of the destinations, each with its percentage."""
-    failing: float = 0.0
-    """The percentage of the calls that fail although the others are served: injected errors and missing destinations."""
-    timeout: float = 0.0
-    settings: tuple[tuple[str, str], ...] = ()
-    """Everything else that a change may affect, by name, such as ``retries``."""
-    rules: tuple[Rule, ...] = attrs.field(default=(), eq=False)
-    """The rules that were considered, the most important first."""
-    arrived: bool = attrs.field(default=False, eq=False)
-    """Whether the sidecar of a workload has served the call, so that its policies were evaluated."""
-    hops: tuple[Hop, ...] = attrs.field(default=(), eq=False, repr=False)
-    """The decisions of all proxies that the call may reach."""
+_Weights = tuple[tuple[str, float], ...]
+"""The subsets of a service, each with its percentage."""
 
 
 @attrs.frozen(eq=False)
@@ -138,8 +102,6 @@ class CallConfiguration:
 
     config: MeshConfiguration
     callers: Callers
-    _by_cluster: dict[str, MeshConfiguration] = attrs.field(factory=dict, init=False)
-    """The configurations without splits, by their cluster."""
 
     @cached_property
     def without_routes(self) -> MeshConfiguration:
@@ -169,8 +131,9 @@ class CallConfiguration:
             ConfigError: The configuration does not have enough data for this call.
         """
         if kind.gateway:
-            hops = self._at_gateway(kind.gateway, kind.service, kind.port, kind.method, request)
-            return _outcome(_with_arrival(self.config, hops, _addresses(request)) if further else hops[:1])
+            first = self._at_gateway(kind.gateway, kind.service, kind.port, kind.method, request)
+            ways = trace_call(self.config, first.view, first.call, further=further, arrival=_addresses(request))
+            return CallOutcome.of(ways)
         from_gateway = self.callers.is_gateway(kind.caller)
         target = request.target
         if from_gateway:
@@ -189,44 +152,52 @@ class CallConfiguration:
         if not is_routed and (authority := request.value(Place.HOST) or kind.host):
             arrival["authority"] = authority
         if has_sidecar:
-            return self._at_every_destination(kind, proxy, call, arrival)
-        hops = _hops(self.without_routes, proxy, call)
-        if hops[-1].view.mode is not Direction.INBOUND:
-            # Without a known workload with a sidecar, nothing decides about the call.
-            return CallOutcome()
+            return CallOutcome.of(_trace(self.config, proxy, call, arrival))
+        return self._at_arrival(kind, proxy, call, arrival, recorded=recorded or self)
+
+    def _at_arrival(
+        self, kind: CallKind, proxy: DecidingProxy, call: Call, arrival: dict[str, Any], *, recorded: CallConfiguration
+    ) -> CallOutcome:
+        """The decisions of a service's sidecars. ``proxy`` only stands in for the caller, to find them."""
         if not kind.caller:
             arrival |= {"tls": call.tls, "alpn": call.alpn, "sni": call.sni, "peer": "", "caller": None}
-            server = hops[-1].view.scope
-            if (recorded or self).config.mtls_mode(server.namespace, server.labels, hops[-1].call.port).local_only:
-                # The record has no address, but the sidecar has refused all other machines.
-                arrival.setdefault("client", "127.0.0.1")
-        return _outcome(_with_arrival(self.without_routes, hops, arrival)[-1:])
+        ways = _trace(self.without_routes, proxy, call, arrival)
+        if not kind.caller and any(recorded._is_local_only(way.hops[-1]) for way in ways):
+            # The record has no address, but the sidecar has refused all other machines.
+            ways = _trace(self.without_routes, proxy, call, {"client": "127.0.0.1"} | arrival)
+        if kind.caller and (weights := recorded._gateway_weights.get(kind.service)):
+            ways = self._with_weights(ways, kind.service, self._gateway_weights.get(kind.service) or weights) or ways
+        arrived = [Outcome(way.hops[-1:], way.percent) for way in ways if way.hops[-1].view.mode is Direction.INBOUND]
+        outcome = CallOutcome.of(arrived)
+        # Without a known workload with a sidecar, nothing decides about a call.
+        others = [Result(way.percent) for way in ways if way.hops[-1].view.mode is not Direction.INBOUND]
+        return attrs.evolve(outcome, results=(*outcome.results, *others))
 
-    def _at_every_destination(
-        self, kind: CallKind, proxy: DecidingProxy, call: Call, arrival: Mapping[str, Any]
-    ) -> CallOutcome:
-        """The outcome of a call from a sidecar. An explanation alone follows only the largest share of a split."""
+    def _is_local_only(self, hop: Hop) -> bool:
+        server = hop.view.scope
+        is_inbound = hop.view.mode is Direction.INBOUND
+        return is_inbound and self.config.mtls_mode(server.namespace, server.labels, hop.call.port).local_only
 
-        def hops_with(config: MeshConfiguration) -> tuple[Hop, ...]:
-            return _with_arrival(config, _hops(config, proxy, call), arrival)
+    @cached_property
+    def _gateway_weights(self) -> Mapping[str, _Weights]:
+        return _gateway_weights(self.config.mesh)
 
-        hops = hops_with(self.config)
-        first = hops[0].decision
-        shares = [each for each in first.shares if each.percent and each.cluster not in dict(first.missing)]
-        if len(shares) < 2 or first.verdict not in SERVED_VERDICTS:
-            return _outcome(hops)
-        # The calls to the other services of a split have their own kinds.
-        shares = [each for each in shares if each.cluster.endswith(f"|{kind.service}")] or shares
-        outcomes = [_outcome((hops[0], *hops_with(self._without_splits_to(each.cluster))[1:])) for each in shares]
-        return _outcome_of_split(shares, outcomes)
-
-    def _without_splits_to(self, cluster: str) -> MeshConfiguration:
-        """The configuration in which each split with this destination has no other one."""
-        if cluster not in self._by_cluster:
-            *_, subset, host = f"|{cluster}".split("|")
-            rules = tuple(_without_splits(rule, host, subset) for rule in self.config.mesh.virtual_services)
-            self._by_cluster[cluster] = self.config.with_mesh(attrs.evolve(self.config.mesh, virtual_services=rules))
-        return self._by_cluster[cluster]
+    def _with_weights(self, ways: Sequence[Outcome], host: str, weights: _Weights) -> list[Outcome]:
+        """The ways to all workloads of a service, with the shares that they get from the subsets of a route."""
+        scope = ways[0].hops[0].view.scope
+        service = self.config.mesh.service(host, scope.namespace)
+        if service is None or any(way.hops[-1].view.mode is not Direction.INBOUND for way in ways):
+            return []
+        weighted = []
+        for subset, percent in weights:
+            labels = self.config.subset_labels(service, subset, scope)
+            members = [way for way in ways if selects(labels or (), dict(way.hops[-1].view.scope.labels))]
+            if labels is None or not members:
+                # The gateway's own record shows that these calls fail.
+                return []
+            total = sum(way.percent for way in members)
+            weighted += [Outcome(way.hops, percent * way.percent / total) for way in members]
+        return weighted
 
     def arrived_path(self, kind: CallKind, request: PossibleRequest) -> str:
         """The path of a request after the rewrites of its caller's proxy. A record has the original path.
@@ -237,13 +208,13 @@ class CallConfiguration:
         if not self.callers.is_gateway(kind.caller):
             proxy = self.callers.view(kind.caller, self.config.trust_domain)
             url = f"http://{self._called_host(kind)}:{kind.port}{request.target}"
-            first = _hops(self.config, proxy, Call.of(kind.method, url, request.options))[0]
+            first = _trace(self.config, proxy, Call.of(kind.method, url, request.options), {})[0].hops[0]
             return first.decision.rewritten.path.partition("?")[0] or request.path
         if not kind.method or kind.service not in self.callers.rewritten:
             return request.path
         gateway = "/".join((namespace_of(kind.caller), self.callers.name_of(kind.caller)))
         ports = {server.port.number for each in self.config.mesh.gateways for server in each.resource.servers}
-        hops = [self._at_gateway(gateway, kind.host or kind.service, port, kind.method, request)[0] for port in ports]
+        hops = [self._at_gateway(gateway, kind.host or kind.service, port, kind.method, request) for port in ports]
         paths = {
             each.decision.rewritten.path.partition("?")[0] or request.path
             for each in hops
@@ -253,8 +224,8 @@ class CallConfiguration:
             raise ConfigError("a gateway changes the paths of this service, and the route of these calls is not known")
         return paths.pop()
 
-    def _at_gateway(self, gateway: str, host: str, port: int, method: str, request: PossibleRequest) -> tuple[Hop, ...]:
-        """The hops from a gateway on. The record does not show whether the client used TLS, but the port does."""
+    def _at_gateway(self, gateway: str, host: str, port: int, method: str, request: PossibleRequest) -> Hop:
+        """A decision of a gateway. The record does not show whether the client used TLS, but the port does."""
         namespace, _, name = gateway.partition("/")
         attempts = []
         for scheme in ("http", "https") if method else ("tcp", "https"):
@@ -262,8 +233,9 @@ class CallConfiguration:
             options = _options(request, is_tls=scheme != "http", has_host=True)
             options = attrs.evolve(options, address=request.value(Place.DESTINATION))
             explain_request = ExplainRequest(method or "GET", url, through=name, namespace=namespace, options=options)
-            attempts.append(explain(self.config, explain_request).hops)
-            decision = attempts[-1][0].decision
+            ways = explain(self.config, explain_request).outcomes
+            attempts.append(max((way.hops[0] for way in ways), key=lambda hop: bool(hop.decision.cluster)))
+            decision = attempts[-1].decision
             if decision.status or decision.verdict in SERVED_VERDICTS:
                 return attempts[-1]
         return attempts[0]
@@ -287,8 +259,11 @@ class CallConfiguration:
         )
 
 
-def _hops(config: MeshConfiguration, proxy: DecidingProxy, call: Call) -> tuple[Hop, ...]:
-    return trace_hops(config, proxy, resolve_call_address(config, proxy, infer_call_addresses(call, proxy)))
+def _trace(
+    config: MeshConfiguration, proxy: DecidingProxy, call: Call, arrival: Mapping[str, Any]
+) -> Sequence[Outcome]:
+    call = resolve_call_address(config, proxy, infer_call_addresses(call, proxy))
+    return trace_call(config, proxy, call, arrival=arrival)
 
 
 def _rewritten_by_gateways(mesh: Mesh) -> frozenset[str]:
@@ -303,30 +278,21 @@ def _rewritten_by_gateways(mesh: Mesh) -> frozenset[str]:
     )
 
 
-def _without_splits(rule: NamedResource[VirtualService], host: str, subset: str) -> NamedResource[VirtualService]:
-    def without_split(route: Any) -> Any:
-        target = (host, subset)
-        matching = [
-            each
-            for each in route.route
-            if (resolve(each.destination.host, rule.namespace), each.destination.subset) == target
-        ]
-        return attrs.evolve(route, route=(attrs.evolve(matching[0], weight=100),)) if matching else route
-
-    spec = rule.resource
-    sections = {name: tuple(map(without_split, getattr(spec, name))) for name in ("http", "tls", "tcp")}
-    return attrs.evolve(rule, resource=attrs.evolve(spec, **sections))
-
-
-def _outcome_of_split(shares: Sequence[DestinationShare], outcomes: Sequence[CallOutcome]) -> CallOutcome:
-    all_hops = tuple(hop for each in outcomes for hop in each.hops)
-    served = next((each for each in outcomes if each.served), None)
-    if served is None:
-        return attrs.evolve(outcomes[0], hops=all_hops)
-    refused = [(share, each) for share, each in zip(shares, outcomes, strict=True) if not each.served]
-    failing = 100 * sum(share.percent for share, _ in refused) / sum(share.percent for share in shares)
-    rules = (*(rule for _, each in refused for rule in each.rules), *served.rules)
-    return attrs.evolve(served, failing=min(100.0, served.failing + failing), rules=rules, hops=all_hops)
+def _gateway_weights(mesh: Mesh) -> dict[str, _Weights]:
+    """The services that all routes of gateways divide in the same way. A service's record does not show the route."""
+    found: dict[str, set[_Weights]] = {}
+    for rule in mesh.virtual_services:
+        if not set(gateways_of(rule)) - {MESH}:
+            continue
+        routes: Sequence[Any] = (*rule.resource.http, *rule.resource.tls, *rule.resource.tcp)
+        for route in routes:
+            used = [target for target in route.route if target.weight or len(route.route) == 1]
+            by_host = grouped((resolve(target.destination.host, rule.namespace), target) for target in used)
+            for host, targets in by_host.items():
+                total = sum(target.weight or 1 for target in targets)
+                weights = tuple((target.destination.subset, 100 * (target.weight or 1) / total) for target in targets)
+                found.setdefault(host, set()).add(weights)
+    return {host: weights.pop() for host, weights in found.items() if len(weights) == 1}
 
 
 def _options(request: PossibleRequest, *, is_tls: bool, has_host: bool) -> RequestOptions:
@@ -340,75 +306,6 @@ def _addresses(request: PossibleRequest) -> dict[str, Any]:
     """The fields of a ``Call`` for the addresses that a request has."""
     fields = {"client": request.value(Place.CLIENT), "address": request.value(Place.DESTINATION)}
     return {name: value for name, value in fields.items() if value}
-
-
-def _with_arrival(config: MeshConfiguration, hops: tuple[Hop, ...], fields: Mapping[str, Any]) -> tuple[Hop, ...]:
-    """The hops if the call reaches the sidecars of its destination with other values in some fields."""
-    last = hops[-1]
-    if not fields or last.view.mode is not Direction.INBOUND:
-        return hops
-    siblings = [decide_hop(config, each.view, attrs.evolve(each.call, **fields)) for each in last.siblings or (last,)]
-    worst = next((each for each in siblings if each.decision.verdict not in SERVED_VERDICTS), siblings[0])
-    return (*hops[:-1], attrs.evolve(worst, siblings=tuple(siblings)))
-
-
-def _outcome(hops: tuple[Hop, ...]) -> CallOutcome:
-    """The outcome of an explanation, or of a part of it."""
-    explanation = Outcome(hops)
-    first, deciding = hops[0].decision, explanation.deciding.decision
-    served = explanation.verdict in SERVED_VERDICTS and explanation.http_status < 400
-    all_hops = tuple(sibling for each in hops for sibling in each.siblings or (each,))
-    if not served:
-        return CallOutcome(
-            served=False,
-            status=explanation.status,
-            reason=explanation.reason,
-            rules=tuple(_deciding_rules([deciding, first])),
-            hops=all_hops,
-        )
-    missing = dict(first.missing)
-    abort = first.fault.abort if first.fault is not None else None
-    failing = sum(share.percent for share in first.shares if share.cluster in missing)
-    if abort is not None:
-        failing = min(100.0, failing + abort.percent.per_million / 10_000)
-    return CallOutcome(
-        status=explanation.status,
-        destinations=tuple((share.cluster, round(share.percent, 2)) for share in first.shares if share.percent),
-        failing=failing,
-        timeout=first.timeout,
-        settings=tuple(_decision_settings(first)),
-        rules=tuple(_deciding_rules([each.decision for each in hops])),
-        arrived=hops[-1].view.mode is Direction.INBOUND,
-        hops=all_hops,
-    )
-
-
-def _decision_settings(decision: Decision) -> Iterator[tuple[str, str]]:
-    retry, fault = decision.retry, decision.fault
-    yield (
-        "retries",
-        f"{retry.attempts} on {', '.join(retry.conditions)}" if retry is not None and retry.attempts else "none",
-    )
-    yield "redirect", decision.location
-    yield "path", decision.rewritten.path.partition("?")[0]
-    yield "host", decision.rewritten.host
-    yield "TLS", decision.mtls.mode
-    yield "mirror", ", ".join(f"{each.percent:g} % to {each.cluster}" for each in decision.mirrors)
-    delay = fault.delay if fault is not None else None
-    yield "delay", f"{delay.seconds:g} s for {delay.percent.per_million / 10_000:g} %" if delay is not None else ""
-
-
-def _deciding_rules(decisions: Iterable[Decision]) -> Iterator[Rule]:
-    """The rules behind decisions: for each decision those that matched, and then the others."""
-    for decision in decisions:
-        considered = [
-            (step.matched, Rule(step.resource, step.file))
-            for step in decision.steps
-            if step.resource and step.at in _RELEVANT_STEPS
-        ]
-        if decision.mtls.resource:
-            considered.append((False, Rule(decision.mtls.resource, decision.mtls.file)))
-        yield from (rule for _, rule in sorted(considered, key=lambda each: not each[0]))
 
 
 def _has_workloads(config: MeshConfiguration, service: Service) -> bool:

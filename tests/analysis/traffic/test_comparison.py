@@ -20,6 +20,7 @@ from tests.support.builders.traffic import (
     SERVICE,
     SERVICES,
     THROUGH_INGRESS,
+    configuration,
     policy,
     routes,
 )
@@ -64,7 +65,7 @@ def test_a_policy_refuses_the_calls_that_it_does_not_name() -> None:
 
 def test_calls_that_fail_today_do_not_count() -> None:
     found = changed(policy("[]"), attrs.evolve(GET, status=500), attrs.evolve(GET, status=403, refused=True))
-    assert effects(found) == [("would get 403", 100, "")] * 2
+    assert effects(found) == [("would get 403 (now: 500)", 100, "")]
     assert found.failing == 0
 
 
@@ -95,7 +96,7 @@ def test_slow_calls_need_a_longer_timeout() -> None:
 def test_injected_errors_and_missing_subsets_fail() -> None:
     fault = "fault: {abort: {httpStatus: 500, percentage: {value: 10}}}, "
     assert effects(changed(routes(f"[{{{fault}route: [{{destination: {{host: reviews}}}}]}}]"))) == [
-        ("would fail", 10, "")
+        ("would get 500", 10, "")
     ]
     found = changed(routes("[{route: [{destination: {host: reviews, subset: v9}}]}]"))
     assert found.failing == 100
@@ -211,7 +212,117 @@ def test_a_policy_for_the_smaller_share_of_a_split() -> None:
     )
     old = f"{canary}---{split.replace('{app: reviews}', '{version: v2}')}"
     found = changed(f"{old}---{policy('[]').replace('app: reviews', 'version: v2')}", old=old)
-    assert (effects(found), found.failing) == ([("would fail", 10, "")], 10)
+    assert (effects(found), found.failing) == ([("would get 403", 10, "")], 10)
+
+
+def joined(*texts: str) -> str:
+    return "\n---\n".join(texts)
+
+
+SECOND_VERSION = deployment("reviews-v2", "app: reviews, version: v2", "serviceAccountName: reviews")
+
+
+def denial(version: str, rules: str = "[{}]") -> str:
+    return (
+        policy(rules, "DENY")
+        .replace("app: reviews", f"version: {version}")
+        .replace("name: reviews", f"name: {version}")
+    )
+
+
+@pytest.mark.fast_sample(1)
+@pytest.mark.parametrize("caller", [PAGE, GATEWAY, ""])
+def test_a_denial_for_one_of_two_versions_affects_half_of_the_calls(caller: str) -> None:
+    found = changed(joined(SECOND_VERSION, denial("v2")), attrs.evolve(GET, caller=caller), old=SECOND_VERSION)
+    assert (effects(found), found.failing) == ([("would get 403", 50, "")], 50)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("old", "new", "expected"),
+    [
+        (["v1"], ["v1", "v2"], [("would get 403", 100, "")]),
+        (["v1"], ["v2"], [("would get 403", 100, ""), ("would be served (now: 403)", 100, "")]),
+        (["v1"], [], [("would be served (now: 403)", 100, "")]),
+    ],
+)
+def test_a_share_is_one_of_the_calls_with_the_recorded_result(old: list[str], new: list[str], expected: object) -> None:
+    before, after = (joined(SECOND_VERSION, *map(denial, versions)) for versions in (old, new))
+    assert effects(changed(after, GET, attrs.evolve(GET, status=403, refused=True), old=before)) == expected
+
+
+@pytest.mark.slow
+def test_new_subsets_do_not_change_a_share_that_fails_already() -> None:
+    split = "[{route: [{destination: {host: reviews, subset: v1}, weight: 50}, {destination: {host: reviews, subset: v2}, weight: 50}]}]"
+    old = joined(SECOND_VERSION, denial("v2"))
+    assert changed(joined(old, routes(split).replace("{app: reviews}", "{version: v2}")), old=old).failing == 0
+
+
+@pytest.mark.slow
+def test_the_shares_of_rare_kinds_are_rounded_together() -> None:
+    before, after = configuration(SERVICES, SECOND_VERSION), configuration(SERVICES, SECOND_VERSION, denial("v2"))
+    kinds = [attrs.evolve(GET, path=f"/{letter}") for letter in "abcdef"]
+    found = compare(
+        before, after, [RecordedCalls(kind, 1, 1.0, last, example=kind.path) for last, kind in enumerate(kinds)]
+    )
+    (line,) = failure_text(found)
+    assert found.failing == 3
+    assert line.startswith("50 % (3) would get 403")
+    assert line.endswith("[/f]"), "the latest example is the one that a proxy still has"
+
+
+@pytest.mark.slow
+def test_an_unknown_result_counts_only_the_calls_that_may_change() -> None:
+    new = denial("v2", '[{when: [{key: "request.headers[user-agent]", values: [a]}]}]')
+    found = changed(joined(SECOND_VERSION, new), GET, attrs.evolve(GET, status=403, refused=True), old=SECOND_VERSION)
+    assert effects(found) == [("would get 403", 50, "with header user-agent: a")]
+    assert [each.missing.partition(" (")[0] for each in found.unknown] == ["50 calls"]
+
+
+def weighted_ingress(second: int) -> str:
+    first = "{destination: {host: reviews, subset: v1, port: {number: 9080}}"
+    targets = f"{first}, weight: {100 - second}}}, {first.replace('v1', 'v2')}, weight: {second}"
+    subsets = "{name: v2, labels: {version: v2}}, {name: v1,"
+    return joined(SECOND_VERSION, INGRESS.replace(first, targets).replace("{name: v1,", subsets))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("weight", [0, 10])
+def test_the_calls_from_a_gateway_have_the_shares_of_its_route(weight: int) -> None:
+    old = weighted_ingress(weight)
+    assert changed(joined(old, denial("v2")), THROUGH_INGRESS, AT_DOOR, old=old).failing == weight
+
+
+@pytest.mark.slow
+def test_a_gateway_sends_a_smaller_share_to_a_version_that_denies_it() -> None:
+    old, new = (joined(weighted_ingress(weight), denial("v2")) for weight in (0, 10))
+    assert effects(changed(new, AT_DOOR, old=old)) == [("would get 403", 10, "")]
+
+
+ADMIN_ONLY = policy("[{to: [{operation: {paths: [/admin/*]}}]}]", "DENY")
+REWRITE_AT_DOOR = resource(
+    "HeaderPolicy",
+    "door",
+    "{selector: {matchLabels: {istio: ingressgateway}}, rules: [{rewrite: {uri: /api/admin/a}}]}",
+    namespace="istio-system",
+    api="meshd.dev/v1",
+)
+
+
+@pytest.mark.fast_sample(1)
+@pytest.mark.parametrize(
+    ("kind", "old", "new"),
+    [
+        (GET, "", routes("[{rewrite: {uri: /admin/a}, route: [{destination: {host: reviews}}]}]")),
+        (AT_DOOR, INGRESS, INGRESS.replace("{uri: /}", "{uri: /admin/}")),
+        (THROUGH_INGRESS, INGRESS, INGRESS.replace("{uri: /}", "{uri: /admin/}")),
+        (AT_DOOR, INGRESS, joined(INGRESS, REWRITE_AT_DOOR)),
+    ],
+    ids=["sidecar", "gateway", "behind a gateway", "HeaderPolicy"],
+)
+def test_a_new_rewrite_leads_to_a_denied_path(kind: CallKind, old: str, new: str) -> None:
+    found = changed(joined(ADMIN_ONLY, new), kind, old=joined(ADMIN_ONLY, old))
+    assert (effects(found), found.failing) == ([("would get 403", 100, "")], 100)
 
 
 @pytest.mark.fast_sample(1)

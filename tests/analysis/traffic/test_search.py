@@ -15,8 +15,9 @@ import pytest
 from meshd.analysis.explain import routing
 from meshd.analysis.traffic.comparison import Comparison, compare
 from meshd.analysis.traffic.narrowing import Narrowing
+from meshd.analysis.traffic.outcomes import CallOutcome
 from meshd.analysis.traffic.search import VariantSearch
-from meshd.analysis.traffic.simulation import CallConfiguration, Callers, CallOutcome
+from meshd.analysis.traffic.simulation import CallConfiguration, Callers
 from meshd.analysis.traffic.values import TOKEN, Part, Place
 from meshd.analysis.traffic.variants import PossibleRequest
 from meshd.protocol.messages.calls import CallKind, RecordedCalls
@@ -366,7 +367,7 @@ def outcomes_by_brute_force(search: VariantSearch, text: str) -> Outcomes:
 
 
 def summarized(pairs: Iterable[tuple[CallOutcome, CallOutcome]]) -> Outcomes:
-    return {tuple((each.served, each.status, each.destinations) for each in pair) for pair in pairs}
+    return {tuple((each.served, each.best.status, each.best.destination) for each in pair) for pair in pairs}
 
 
 def assert_agrees_with_brute_force(old: str, new: str) -> None:

@@ -12,7 +12,8 @@ from meshd.analysis.explain.config import MeshConfiguration
 from meshd.analysis.traffic.changes import ChangedResources
 from meshd.analysis.traffic.comparison import Progress, calls_to_compare
 from meshd.analysis.traffic.narrowing import Narrowing, group_calls
-from meshd.analysis.traffic.simulation import CallConfiguration, Callers, CallOutcome
+from meshd.analysis.traffic.outcomes import CallOutcome, find_moves
+from meshd.analysis.traffic.simulation import CallConfiguration, Callers
 from meshd.analysis.traffic.variants import plain_request
 from meshd.config.documents.source import read_entries
 from meshd.config.kinds.problems import Level
@@ -112,9 +113,9 @@ def check_proposal(
                 if simulation.is_expired() or changed.targets(kind, before.mesh):
                     result.unchecked.append(each)
             elif each.kind.refused:
-                if outcomes.after.served and outcomes.after.arrived:
+                if any(result.served and result.workload for result in outcomes.after.results):
                     result.opened.append(each)
-            elif _breaks_call(*outcomes):
+            elif _breaks_call(*outcomes, each.kind):
                 result.regressions.append(each)
     return result
 
@@ -123,7 +124,7 @@ def _outcomes(kind: CallKind, before: CallConfiguration, after: CallConfiguratio
     request = plain_request(kind)
     try:
         present = before.outcome(kind, request)
-        if kind.host and not any(name.endswith(f"|{kind.service}") for name, _ in present.destinations):
+        if kind.host and not any(each.served and each.goes_to(kind.service) for each in present.results):
             # The route has changed, or depends on a header that is not recorded. The service is known.
             kind = attrs.evolve(kind, host="") if not before.callers.is_gateway(kind.caller) else kind
             present = before.outcome(kind, request)
@@ -132,7 +133,6 @@ def _outcomes(kind: CallKind, before: CallConfiguration, after: CallConfiguratio
         return None
 
 
-def _breaks_call(before: CallOutcome, after: CallOutcome) -> bool:
-    return before.served and (
-        not after.served or after.destinations != before.destinations or after.failing > before.failing
-    )
+def _breaks_call(before: CallOutcome, after: CallOutcome, kind: CallKind) -> bool:
+    moves = find_moves(before, after, kind)
+    return any(old.served and (not new.served or new.destination != old.destination) for old, new, _ in moves)
