@@ -13,6 +13,8 @@ const RETRY_SECONDS = 5;
 
 const sources = new Set();
 let paused = false;
+/** Whether the control plane has not answered the latest probe. */
+let isDown = false;
 
 export const isPaused = () => paused;
 const isActive = () => !paused && !document.hidden;
@@ -59,7 +61,8 @@ export class Source {
   reset(query = null) {
     this.query = query;
     this.#key = JSON.stringify(query);
-    this.value = this.error = null;
+    this.value = null;
+    this.error = isDown ? notResponding() : null;
     this.#start();
   }
 
@@ -71,6 +74,11 @@ export class Source {
   fail(error) {
     if (this.error?.wantsCredential || this.error?.message === error.message) return;
     this.#settle(this.#valueKey === this.#key ? this.value : null, error);
+  }
+
+  /** The control plane responds again. A slow request may have outlasted the outage. */
+  recover() {
+    if (this.isLoading && !this.value && this.error?.code === "silent") this.#settle(null, null);
   }
 
   close() {
@@ -132,10 +140,14 @@ export function pause(wanted) {
 
 /** Watches the control plane between the updates, which may be rare or slow. `onTick` is called as the data gets older. */
 export function watch(onTick) {
-  let isDown = false;
   function lost() {
     isDown = true;
     for (const source of sources) source.fail(notResponding());
+  }
+  function found() {
+    isDown = false;
+    for (const source of sources) source.recover();
+    catchUp();
   }
   async function probe() {
     if (isActive()) {
@@ -144,8 +156,7 @@ export function watch(onTick) {
       const isUp = await responds();
       clearTimeout(late);
       if (!isUp) lost();
-      else if (isDown) catchUp();
-      isDown = !isUp;
+      else if (isDown) found();
     }
     setTimeout(probe, PROBE_EVERY_MS);
   }

@@ -20,8 +20,14 @@ const recorded = () => address.choice("recorded", PERIODS);
 
 async function save({ name, value, files }) {
   if (name === "recorded") address.set({ recorded: value });
-  else if (!files) address.draft.set({ yaml: value });
+  else if (!files) saveTypedText(value);
   else if (files.length) address.draft.set({ file: files[0].name, yaml: await files[0].text() });
+}
+
+/** The text is no longer that of a file, so results must not point to the file's lines. */
+function saveTypedText(yaml) {
+  address.draft.set({ file: "", yaml });
+  document.getElementById("new-file").value = "";
 }
 
 function change() {

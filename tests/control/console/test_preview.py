@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from typing import Any
 
 import attrs
@@ -14,9 +15,11 @@ from meshd.protocol.messages.evaluation import TrafficRequest, TrafficResponse
 from meshd.protocol.messages.operator import ChangeResponse, ObjectChange, SentText
 from meshd.protocol.messages.proxy import read
 from tests.control.console.fake import FakeControl
+from tests.control.console.pages import settle
 from tests.support.builders.documents import documents
 from tests.support.builders.traffic import GET, SERVICES, policy
 from tests.support.system.browser import DESKTOP, PHONE, Open, accessibility_violations
+from tests.support.system.programs import PATIENCE
 
 pytestmark = pytest.mark.slow
 
@@ -64,4 +67,54 @@ def test_problems_of_a_change(look: Open, control: FakeControl) -> None:
     control.answers["/debug/traffic"] = (200, silent)
     page.get_by_role("button", name="Preview").click()
     page.get_by_text("Some proxies of old.example do not report their requests").wait_for()
+    page.get_by_role("heading", name="No successful request would fail").wait_for()
+
+
+def test_a_changed_text_loses_the_name_of_its_file(look: Open, control: FakeControl) -> None:
+    def previewed_name() -> str:
+        page.get_by_role("button", name="Preview").click()
+        page.get_by_text("Changed resources", exact=True).wait_for()
+        return [body for _, path, body in control.asked if path == "/debug/traffic"][-1]["files"][0]["name"]
+
+    page = look("preview")
+    file = {"name": "strict.yaml", "mimeType": "text/yaml", "buffer": b"kind: Service"}
+    for _ in range(2):
+        page.get_by_label("Or load a file").set_input_files(file)  # type: ignore[arg-type]
+        assert previewed_name() == "strict.yaml"
+        page.get_by_label("New or changed resources").fill("kind: Secret")
+        assert previewed_name() == "change.yaml"
+        assert page.get_by_label("Or load a file").input_value() == ""
+
+
+@pytest.mark.parametrize("is_down_first", [False, True])
+def test_an_outage_is_shown_while_a_preview_waits(look: Open, control: FakeControl, is_down_first: bool) -> None:
+    evaluating, finished = threading.Event(), threading.Event()
+
+    def evaluate_slowly(_body: Any) -> dict[str, str]:
+        evaluating.set()
+        finished.wait(PATIENCE)
+        return {"text": "Nothing changes for them."}
+
+    def stop() -> None:
+        control.running.clear()
+        page.clock.run_for(5000)
+        banner.wait_for()
+
+    control.answers["/debug/traffic"] = (200, evaluate_slowly)
+    page = look("preview")
+    banner = page.locator(".banner", has_text="The control plane is not responding.")
+    page.get_by_label("New or changed resources").fill("kind: Service")
+    settle(page)
+    if is_down_first:
+        stop()
+    page.get_by_role("button", name="Preview").click()
+    if not is_down_first:
+        assert evaluating.wait(PATIENCE)
+        stop()
+    page.get_by_text("This page loads as soon as the control plane responds.").wait_for()
+    assert banner.count() == 1
+    control.running.set()
+    page.get_by_text("Loading…").wait_for()
+    assert banner.count() == 0
+    finished.set()
     page.get_by_role("heading", name="No successful request would fail").wait_for()
