@@ -386,6 +386,22 @@ def test_the_sidecar_path_loads_nothing_heavy(trees: dict[Path, ast.Module]) -> 
     assert heavy == []
 
 
+RUNS_REQUESTS = ("meshd.policy.chain.", "meshd.policy.plan.", "meshd.proxy.http.router.", "meshd.proxy.compiler.")
+DRY_RUN = {"meshd.analysis.explain.routing", "meshd.analysis.explain.walk"}
+
+
+def test_only_the_dry_run_builds_routers_and_filters(trees: dict[Path, ast.Module]) -> None:
+    others = {name_of(path): tree for path, tree in trees.items() if name_of(path) not in DRY_RUN}
+    builders = [
+        f"{name}:{line}"
+        for name, tree in others.items()
+        if name.startswith("meshd.analysis.")
+        for line, imported in imports(tree)
+        if f"{imported}.".startswith(RUNS_REQUESTS)
+    ]
+    assert builders == [], "send the request through analysis/explain/hops.py or walk.py"
+
+
 def test_a_sidecar_creates_its_sockets_in_its_own_network() -> None:
     """In Docker, its process has no network. ``net/namespace.py`` creates the sockets."""
     folders = ("agent", "app/proxy", "certs", "net", "policy", "proxy", "request", "telemetry")

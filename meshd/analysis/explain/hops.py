@@ -513,7 +513,8 @@ def _next_hops(
         if not group[0].sidecar:
             yield (last,), share
         elif len(way.hops) == MAX_HOPS or forwards > MAX_FORWARDS:
-            loop = Unknown(f"the call continues after {len(way.hops)} proxies", "check whether the routes form a loop")
+            limit = f"{MAX_HOPS} proxies" if len(way.hops) == MAX_HOPS else f"{MAX_FORWARDS} destinations"
+            loop = Unknown(f"the call continues after {limit}", "check whether the routes form a loop")
             yield (attrs.evolve(last, unknown_next=loop),), share
         else:
             for hop in _server_hops(config, last, cluster, group[0], arrival):

@@ -380,7 +380,7 @@ def _parse_head(call: Call, accepted: AcceptedConnection) -> RequestHead:
     Raises:
         ProtocolError: A proxy refuses this head.
     """
-    target = call.authority if call.method == "CONNECT" else call.target
+    target = str(Address(call.host, call.port)) if call.method == "CONNECT" else call.target
     lines = [f"{call.method} {target} HTTP/1.1", f"host: {call.authority}", *map(": ".join, call.headers), "", ""]
     raw = "\r\n".join(lines).encode()
     secure = accepted.info.tls

@@ -23,7 +23,6 @@ from meshd.protocol.snapshot.matches import Recorder, RouteMatch
 from meshd.protocol.snapshot.nginx import NginxLocation
 from meshd.protocol.snapshot.route import Forward, Rewrite, Route
 from meshd.protocol.snapshot.spellings import canonical_path
-from meshd.proxy.http.router import RouteEntry
 from meshd.request.exchange import Exchange, NamedFilter, Reply
 
 MAX_SAMPLES: Final = 400
@@ -138,7 +137,7 @@ class Hop:
         trace.is_answered = trace.is_answered or reply is not None
         if self.entrance.virtual_host is None:
             yield trace
-        elif isinstance(walk.entry, RouteEntry):
+        elif not isinstance(walk.entry, Reply):
             for target in walk.entry.targets:
                 head, branch = exchange.request.copy(), trace.copy()
                 target.edit_request(exchange, head)

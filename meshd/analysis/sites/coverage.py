@@ -1,6 +1,7 @@
 """Finds the pages of sites that need a password, and those that a change would make public. Pure.
 
-It follows the rules of ``config/compiler/passwords.py`` for the passwords of ``meshd publish`` and of labels.
+It follows the rules of ``config/compiler/passwords.py`` for the passwords of ``meshd publish`` and of labels. The
+listing gets only summaries of resources, from which no gateway can be compiled, so a test compares it with the dry run.
 """
 
 from __future__ import annotations
@@ -124,7 +125,10 @@ class Coverage:
 
     def _service_paths(self, route: SiteRoute) -> Iterator[tuple[str, ObjectRow]]:
         for row, service in () if route.is_exempt else self._by_service.get(route.destination.host, ()):
-            if service.is_behind(route.destination) and not (is_from_label(row) and is_from_label(route.row)):
+            is_own = route.site.host in _scope(row, "hosts") and service.prefix in {"", route.site.path}
+            if is_from_label(row):
+                is_own = is_from_label(route.row)
+            if service.is_behind(route.destination) and not is_own:
                 for path in protected_paths(row):
                     yield from ((url, row) for url in route.urls_of(service.forwarded(path)))
 

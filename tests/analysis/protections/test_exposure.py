@@ -151,3 +151,31 @@ def test_the_sidecar_is_asked_about_the_rewritten_path():
 def test_an_open_path_below_a_protected_prefix():
     text = resource("AuthorizationPolicy", "a", f"{{rules: [{NAMED}, {{to: [{{operation: {{paths: [/admin/a]}}}}]}}]}}")
     assert admits_anybody(halves(text + PERMISSIVE, scope_of(SHOP, "cluster.local")), 81, "/admin/any-name")
+
+
+def test_the_sidecar_is_asked_about_the_path_after_a_header_policy():
+    rules = "rules: [{match: [{uri: {prefix: /old/}}], rewrite: {uri: /api/}}]"
+    text = at_gateway("HeaderPolicy", rules, api=MESHD) + password("paths: [/old/*]")
+    assert protected_endpoints(halves(text, GATEWAY)) == {API.place: {"/api/any-name": "Password istio-system/a"}}
+
+
+def test_a_route_for_some_clients_counts_too():
+    conditional = SITE.replace("uri: {prefix: /api}", "queryParams: {beta: {exact: 'yes'}}")
+    mesh = Mesh.of((*documents(conditional + password("paths: [/admin]")), *workloads.documents([SHOP, API])))
+    assert set(protected_endpoints([compile_snapshot(mesh, GATEWAY)])) == {SHOP.place, API.place}
+
+
+@pytest.mark.parametrize(
+    ("spec", "expected"),
+    [
+        ("action: DENY, rules: [{to: [{operation: {paths: [/admin/*]}}]}]", False),
+        ("action: DENY, rules: [{when: [{key: 'request.headers[x-key]', notValues: [a]}]}]", True),
+        ("action: DENY, rules: [{from: [{source: {ipBlocks: [0.0.0.0/1]}}]}]", True),
+        ("rules: [{when: [{key: 'request.headers[x-key]', values: [a]}]}]", True),
+        ("rules: [{when: [{key: source.namespace, values: [a]}]}]", False),
+    ],
+    ids=["denied path", "denied header", "denied addresses", "allowed header", "allowed namespace"],
+)
+def test_a_stranger_chooses_headers_and_addresses_but_no_identity(spec, expected):
+    text = resource("AuthorizationPolicy", "a", f"{{{spec}}}") + PERMISSIVE
+    assert admits_anybody(halves(text, scope_of(SHOP, "cluster.local")), 81, "/admin/") == expected

@@ -48,6 +48,8 @@ REWRITES = {
     "host": routes(f"rewrite: {{authority: b.test}}, {WEB}"),
     "delegate": routes("delegate: {name: b}") + resource("VirtualService", "b", f"{{http: [{{{STRIP}, {WEB}}}]}}"),
     "route to api": routes(f"{STRIP}, {API}"),
+    "smaller share": routes("route: [{destination: {host: api}, weight: 9}, {destination: {host: web}, weight: 1}]")
+    + policy("HeaderPolicy", "web", f"rules: [{{{STRIP}}}]"),
 }
 
 
@@ -58,6 +60,7 @@ REWRITES = {
         ("gateway", "paths: [/admin]", "route", ""),
         ("gateway", "paths: [/admin]", "api", ""),
         ("gateway", "paths: [/admin]", "web", "also protect /v1/admin"),
+        ("gateway", "paths: [/admin]", "smaller share", "also protect /v1/admin"),
         ("gateway", "paths: [/admin]", "regex", "also protect /v1/admin"),
         ("gateway", "paths: [/admin, /v1/admin]", "range", "also protect /v2/admin"),
         ("gateway", "paths: [/admin, /v1/admin, /v2/admin, /v3/admin]", "range", ""),
