@@ -568,10 +568,12 @@ def bearer_headers(token: str) -> tuple[tuple[bytes, bytes], ...]:
     return ((b"authorization", b"Bearer " + token.encode("ascii", "replace")),) if token else ()
 
 
-def fill_message(rows: tuple[T, ...], message: Callable[[tuple[T, ...]], object]) -> tuple[int, bytes]:
+def fill_message(
+    rows: tuple[T, ...], message: Callable[[tuple[T, ...]], object], encode: Callable[[object], bytes] = write
+) -> tuple[int, bytes]:
     """The number of rows that fit into one message, from the first one, and this message."""
     count = len(rows)
-    while len(body := write(message(rows[:count]))) > MAX_MESSAGE_SIZE:
+    while len(body := encode(message(rows[:count]))) > MAX_MESSAGE_SIZE:
         count //= 2
     return count, body
 

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import base64
 import zlib
-from collections.abc import Awaitable, Callable, Hashable, Iterable, Mapping, Sequence
-from typing import Any, TypeVar, cast
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 
 import trio
 
@@ -22,23 +21,21 @@ from meshd.protocol.messages.admin import (
 from meshd.protocol.messages.proxy import read, write
 from meshd.protocol.messages.recorder import (
     MAX_RECALL_RECORDS,
-    FoundRequest,
+    RecordedRequest,
+    RecordedRequests,
     SearchResult,
-    TappedRequest,
     TapQuery,
     TapResult,
+    write_for_any_release,
 )
-from meshd.protocol.snapshot.codec import cached_codec
 
-FindRecordedRequests = Callable[[Mapping[str, str]], Awaitable[Sequence[Mapping[str, Any]]]]
-"""Returns the recorded requests, the newest first. The filters and fields are those of ``telemetry/recorder/json.py``."""
+FindRecordedRequests = Callable[[Mapping[str, str]], Awaitable[RecordedRequests]]
+"""Returns the recorded requests, the newest first. The filters are those of ``telemetry/recorder/json.py``."""
 FetchPage = Callable[[str, str], Awaitable[Iterable[bytes]]]
 """Returns the admin page for a path and a query, or raises ``ConfigError``."""
 
 TIMEOUT = 2.0
 """Seconds for searching, and for sending. The operator waits no longer, and the next poll waits in the meantime."""
-
-T = TypeVar("T")
 
 
 async def upload_recorded_request(channel: Channel, header: bytes, recall: FindRecordedRequests) -> None:
@@ -47,13 +44,13 @@ async def upload_recorded_request(channel: Channel, header: bytes, recall: FindR
     Raises:
         Unreachable, ControlError, IdentityError: as ``Channel.request``.
     """
-    number, _, request_id = header.decode("ascii", "replace").partition(" ")
+    number, _, request_id = header.decode("utf-8", "replace").partition(" ")
     if not (number.isdigit() and len(number) < 16 and request_id):
         return
 
     with trio.move_on_after(TIMEOUT):
-        records = _decode_records(FoundRequest, await recall({"id": request_id, "limit": str(MAX_RECALL_RECORDS)}))
-        _, body = fill_message(records, lambda part: SearchResult(int(number), part))
+        found = await recall({"id": request_id, "limit": str(MAX_RECALL_RECORDS)})
+        _, body = fill_message(found.requests, lambda part: SearchResult(int(number), part), write_for_any_release)
         await channel.request(ControlPlaneRequest(b"POST", "/v1/recollections", body, timeout=TIMEOUT))
 
 
@@ -67,18 +64,18 @@ async def upload_latest_requests(channel: Channel, header: bytes, recall: FindRe
 
     limit = min(query.limit, MAX_RECALL_RECORDS)
     filters = {"id": query.id, "status": query.status, "path": query.path}
+    if query.exact:
+        filters["exact"] = "true"
     # One additional request shows whether there are more.
     limits = {"since": f"-{max(query.since, 0.001):.3f}", "limit": str(limit + 1)}
     with trio.move_on_after(TIMEOUT):
-        records = await recall({**filters, **limits})
-        requests = _decode_records(TappedRequest, [{"worker": 0, **record} for record in records[:limit]])
-        _, body = fill_message(requests, lambda part: TapResult(query.number, part, more=len(part) < len(records)))
+        found = await recall({**filters, **limits})
+
+        def result(part: tuple[RecordedRequest, ...]) -> TapResult:
+            return TapResult(query.number, part, more=len(part) < len(found.requests), gap=found.gap)
+
+        _, body = fill_message(found.requests[:limit], result, write_for_any_release)
         await channel.request(ControlPlaneRequest(b"POST", "/v1/sightings", body, timeout=TIMEOUT))
-
-
-def _decode_records(kind: type[T], records: Sequence[Mapping[str, Any]]) -> tuple[T, ...]:
-    codec = cached_codec(cast("Hashable", kind), lenient=True)
-    return tuple(codec.read(dict(record), "requests") for record in records)
 
 
 async def upload_page(channel: Channel, header: bytes, fetch_page: FetchPage) -> None:

@@ -16,7 +16,7 @@ from meshd.app.proxy.reports import recorded_requests
 from meshd.control.api.operator.recorder import MAX_OPEN_WATCHES, SEARCH_TIMEOUT, WATCH_TIMEOUT
 from meshd.control.api.operator.roles import Role
 from meshd.protocol.messages.proxy import MAX_MESSAGE_SIZE
-from meshd.protocol.messages.recorder import MAX_RECALL_RECORDS
+from meshd.protocol.messages.recorder import MAX_ID_LENGTH, MAX_RECALL_RECORDS, RecordedRequests
 from meshd.protocol.snapshot.route import DirectResponse
 from meshd.telemetry.recorder.json import entries
 from tests.support.builders.snapshots import gateway, route
@@ -63,7 +63,7 @@ async def test_a_proxy_that_does_not_answer_is_counted(control: RunningControl, 
 async def test_only_an_editor_may_ask_and_only_for_an_id(control: RunningControl) -> None:
     _, viewer = control.operators.add("alice", Role.VIEWER)
     assert (await ask(control, "88875c58", viewer)).code == "not_admin"
-    for wrong in ("", "abc", "a b c d", "x" * 129, "abcd\r\nx: y"):
+    for wrong in ("", "abc", "x" * (MAX_ID_LENGTH + 1), "abcd\ud800", "abcd\r\nx: y"):
         assert (await ask(control, wrong)).code == "bad_request"
 
 
@@ -75,8 +75,8 @@ async def test_an_answer_that_is_too_long_is_cut(
     await proxy.get("/" + "a" * 3000)
     (entry,) = entries(proxy.engine.deps.recorder)
 
-    async def many(query: Mapping[str, str]) -> list[dict[str, Any]]:
-        return (await find_requests(proxy, query)) * 40
+    async def many(query: Mapping[str, str]) -> RecordedRequests:
+        return RecordedRequests((await find_requests(proxy, query)).requests * 40)
 
     launch(control, callbacks={"find_requests": many})
     await trio.sleep(10)
@@ -86,7 +86,7 @@ async def test_an_answer_that_is_too_long_is_cut(
     assert len(answer.body) < MAX_MESSAGE_SIZE
 
 
-async def find_requests(proxy: RunningProxy, query: Mapping[str, str]) -> list[dict[str, Any]]:
+async def find_requests(proxy: RunningProxy, query: Mapping[str, str]) -> RecordedRequests:
     return await recorded_requests(
         LocalDataPlane(proxy.engine, OnDemandCallCounter(proxy.engine.deps.wall_clock)), query
     )

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import trio
 
@@ -18,6 +17,7 @@ from meshd.errors import ProblemKind, RuntimeProblem
 from meshd.protocol.messages.graph import CALLS_HEADER
 from meshd.protocol.messages.problems import CALLER_KINDS, OPEN_APPLICATION_HEADER, RECORDING_PROBLEM_HEADER
 from meshd.protocol.messages.proxy import METRICS_HEADER, PRIVATE_METRICS_HEADER, header_text, read, write
+from meshd.protocol.snapshot.codec import read_json
 from meshd.protocol.snapshot.decoder import ON_DEMAND_HEADER
 from meshd.proxy.engine import Engine
 from meshd.telemetry.graph.reporter import ServiceGraphReporter
@@ -25,6 +25,7 @@ from meshd.telemetry.graph.reporter import ServiceGraphReporter
 if TYPE_CHECKING:
     from meshd.agent.call_sender import CallKindSender
     from meshd.protocol.messages.graph import TrafficRow
+    from meshd.protocol.messages.recorder import RecordedRequests
     from meshd.telemetry.graph.hosts import UnknownHosts
     from meshd.telemetry.graph.reporter import PendingReport
 
@@ -93,11 +94,13 @@ def _problem_headers(problems: Sequence[RuntimeProblem]) -> Iterator[tuple[bytes
         yield REFUSED_CALLERS_HEADER, write(problem_report(callers))
 
 
-async def recorded_requests(data_plane: DataPlane, query: Mapping[str, str]) -> list[dict[str, Any]]:
-    """The newest records. ``query`` has the filters of the admin page ``/requests``."""
+async def recorded_requests(data_plane: DataPlane, query: Mapping[str, str]) -> RecordedRequests:
+    """The newest records, without headers. ``query`` has the filters of the admin page ``/requests``."""
+    # Few proxies are ever asked.
+    from meshd.protocol.messages.recorder import RecordedRequests
+
     page = await data_plane.requests(dict(query))
-    rows: list[dict[str, Any]] = json.loads(b"".join(page.pieces))["requests"]
-    return rows
+    return read_json(b"".join(page.pieces), RecordedRequests)
 
 
 class CallReports:

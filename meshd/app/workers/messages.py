@@ -326,4 +326,6 @@ def merge_recordings(answers: Iterable[bytes], limit: int) -> dict[str, Any]:
     pages = [json.loads(response) for response in answers]
     records = [{"worker": number, **record} for number, page in enumerate(pages, 1) for record in page["requests"]]
     records.sort(key=lambda record: record["ended"], reverse=True)
-    return {"recorded": sum(page["recorded"] for page in pages), "requests": records[:limit]}
+    gaps = [page["gap"] for page in pages if page.get("gap")]
+    gap = max(gaps, key=lambda gap: (gap["has_dropped"], gap["until"]), default=None)
+    return {"recorded": sum(page["recorded"] for page in pages), "gap": gap, "requests": records[:limit]}

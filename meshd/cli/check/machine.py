@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import attrs
 
@@ -19,6 +19,7 @@ from meshd.control.health.proxies import UNSERVED_GATEWAYS
 from meshd.control.health.requests import SAMPLE_SIZE, RecentRequests
 from meshd.durations import describe_duration
 from meshd.errors import LinkFault, ProblemKind
+from meshd.protocol.messages import outcomes
 from meshd.protocol.messages.certs import CertificateReport
 from meshd.protocol.messages.health import (
     CONTROL,
@@ -35,7 +36,10 @@ from meshd.protocol.messages.health import (
 from meshd.protocol.messages.operator import FindingRow
 from meshd.protocol.messages.problems import ApplicationFault, known_kind
 from meshd.protocol.messages.proxy import START_PERIOD, CertificateStatus
+from meshd.protocol.messages.recorder import RecordedRequest
 from meshd.protocol.snapshot.formats import TOO_OLD, UPGRADE_HINT
+from meshd.telemetry.calls.facts import flag_meaning
+from meshd.telemetry.calls.hops import outcome_of
 from meshd.text import format_count
 
 CLOCK_TOLERANCE: Final = 60.0
@@ -135,7 +139,7 @@ class LocalProxy:
     identity: str = ""
     roots: str = ""
     served: tuple[CertificateStatus, ...] = ()
-    requests: tuple[Mapping[str, Any], ...] = ()
+    requests: tuple[RecordedRequest, ...] = ()
     """Its recorded requests, the newest first."""
     standalone_ports: frozenset[int] = frozenset()
     """The ports of its Gateways, if it is a gateway without a control plane."""
@@ -473,14 +477,14 @@ def recorded_requests(proxies: Sequence[LocalProxy]) -> tuple[RecentRequests, ..
     """Count the last requests that each proxy has recorded, by their target."""
     counts = []
     for proxy in proxies:
-        numbers = [each["number"] for each in proxy.requests]
+        numbers = [each.number for each in proxy.requests]
         if not numbers or max(numbers) - min(numbers) >= len(numbers):
             # A busy proxy records a larger share of its failures than of its other requests.
             continue
-        targets: dict[str, list[Mapping[str, Any]]] = {}
+        targets: dict[str, list[RecordedRequest]] = {}
         for each in proxy.requests:
-            direction, _, host = each["cluster"].rpartition("|")
-            if each["direction"].lower() == "inbound" and direction:
+            direction, _, host = each.cluster.rpartition("|")
+            if each.is_inbound and direction:
                 targets.setdefault(f"the application of {proxy.name}", []).append(each)
             elif direction and host:
                 targets.setdefault(f"{host} (from {proxy.name})", []).append(each)
@@ -492,9 +496,13 @@ def recorded_requests(proxies: Sequence[LocalProxy]) -> tuple[RecentRequests, ..
     return tuple(counts)
 
 
-def _failure_reason(record: Mapping[str, Any]) -> str:
-    if record["method"]:
-        failed = record["status"] >= 500
-    else:
-        failed = not {"UF", "UH", "UO", "NC", "URX"}.isdisjoint(record["flags"])
-    return (record["reason"] or record["failure"] or f"the response had status {record['status']}") if failed else ""
+def _failure_reason(record: RecordedRequest) -> str:
+    if outcome_of(record) != outcomes.FAILED:
+        return ""
+    if record.reason or record.failure:
+        return record.reason or record.failure
+    if record.grpc_status > 0:
+        return f"the response had gRPC status {record.grpc_status}"
+    if record.status >= 500:
+        return f"the response had status {record.status}"
+    return "; ".join(map(flag_meaning, record.flags)) or "there was no response"

@@ -32,6 +32,7 @@ from meshd.net.address import Address, is_wildcard_host
 from meshd.net.clients.http import ServiceClient
 from meshd.net.clients.service import Limits, Service, ServiceError
 from meshd.protocol.messages.problems import ApplicationFault, application_fault
+from meshd.protocol.messages.recorder import RecordGap, RequestWithHeaders
 from meshd.protocol.snapshot.formats import is_too_old
 from meshd.text import json_object
 
@@ -68,13 +69,11 @@ class AdminEndpoint:
 
 
 @attrs.frozen
-class RecordedRequests:
-    """The response of a proxy."""
+class RequestsPage:
+    """A proxy's admin page ``/requests``."""
 
-    recorded: int
-    """The number of all requests since the start."""
-    requests: tuple[dict[str, Any], ...]
-    """See ``telemetry/recorder/json.py``."""
+    requests: tuple[RequestWithHeaders, ...]
+    gap: RecordGap | None = None
     problem: str = ""
     """Why the proxy keeps no records."""
 
@@ -219,20 +218,20 @@ def certificate_rows(page: bytes) -> list[dict[str, Any]]:
     return [row for row in rows if isinstance(row, dict)] if isinstance(rows, list) else []
 
 
-async def fetch_recorded_requests(client: ServiceClient, query: Mapping[str, str]) -> RecordedRequests:
+async def fetch_recorded_requests(client: ServiceClient, query: Mapping[str, str]) -> RequestsPage:
     """The requests that a proxy remembers. ``query`` is the same as for its ``/requests``.
 
     Raises:
         ServiceError: the proxy does not return them.
     """
-    return await client.fetch_json(RecordedRequests, f"requests?{urlencode(query)}")
+    return await client.fetch_json(RequestsPage, f"requests?{urlencode(query)}")
 
 
 async def fetch_from_proxies(
     queries: Mapping[Key, tuple[ServiceClient, Mapping[str, str]]],
-) -> tuple[dict[Key, RecordedRequests], dict[Key, str]]:
+) -> tuple[dict[Key, RequestsPage], dict[Key, str]]:
     """Ask several proxies at the same time. Returns their requests, and the errors of the others."""
-    responses: dict[Key, RecordedRequests] = {}
+    responses: dict[Key, RequestsPage] = {}
     problems: dict[Key, str] = {}
 
     async def fetch(key: Key) -> None:

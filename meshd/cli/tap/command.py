@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import gc
-from collections.abc import Mapping
-from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
+from typing import TYPE_CHECKING, Annotated, NamedTuple
 
+import attrs
 import typer
 
 from meshd.cli.options import parsers, shared
@@ -16,6 +16,7 @@ from meshd.errors import ConfigError
 if TYPE_CHECKING:
     from meshd.cli.clients.proxy import AdminEndpoint
     from meshd.cli.tap.watch import TapOptions
+    from meshd.protocol.messages.recorder import RecordedRequest
 
 
 class FilterFlags(NamedTuple):
@@ -31,7 +32,12 @@ class FilterFlags(NamedTuple):
     ] = 0.0
     follow: Annotated[bool, typer.Option("--follow", "-f", help="With --since: continue with new requests.")] = False
     status: Annotated[
-        str, typer.Option("--status", metavar="CODE", help="Show only these status codes: 503, or a class such as 5xx.")
+        str,
+        typer.Option(
+            "--status",
+            metavar="CODE",
+            help="Show only these status codes: 503, or a class such as 4xx. 5xx includes requests that got no response.",
+        ),
     ] = ""
     path: Annotated[str, typer.Option("--path", metavar="PREFIX", help="Show only paths with this prefix.")] = ""
     request: Annotated[
@@ -101,15 +107,16 @@ def tap(
     pending_header = [TABLE_HEADER] if output == "table" else []
     positions = ResourcePositions(control)
 
-    def show(proxy: AdminEndpoint, record: Mapping[str, Any]) -> None:
+    def show(proxy: AdminEndpoint, record: RecordedRequest) -> None:
         if output != "table":
-            emit_stream_item(output, {"proxy": proxy.name, "namespace": proxy.namespace, **record})
+            names = {"proxy": proxy.name, "namespace": proxy.namespace, "node": proxy.node}
+            emit_stream_item(output, names | attrs.asdict(record))
             return
         # The table head is printed only with the first row. An empty table, or an error below it, would be confusing.
         while pending_header:
             print(pending_header.pop())
         print(record_line(proxy.name, record, width, None), flush=True)
-        for text in connection_reason({**record, "reason": positions.add_to(record["reason"])}, width):
+        for text in connection_reason(attrs.evolve(record, reason=positions.add_to(record.reason)), width):
             print(text, flush=True)
 
     parsers.reject_console_url(control)

@@ -23,12 +23,14 @@ from meshd.protocol.messages.proxy import write
 from meshd.protocol.messages.recorder import (
     MAX_TAP_PERIOD,
     MAX_TAP_REQUESTS,
+    IncompleteRecords,
     NotRecording,
     ProxyTapResult,
+    RecordedRequest,
+    RecordGap,
     TapRequest,
     TapResponse,
 )
-from meshd.telemetry.calls.hops import Record
 from meshd.telemetry.recorder.json import MAX_RESPONSE_RECORDS
 from meshd.text import first_names, format_count
 from meshd.unknown import Unknown, UnknownResult
@@ -46,7 +48,7 @@ JITTER = 0.001
 """Seconds by which the end of one record may differ between two responses, because it is computed from two clocks."""
 OVERFLOW_MESSAGE = "there are too many requests to show all of them: select some with --status or --path"
 
-ShowRecord = Callable[[AdminEndpoint, Record], None]
+ShowRecord = Callable[[AdminEndpoint, RecordedRequest], None]
 Notify = Callable[[str], None]
 
 
@@ -139,6 +141,9 @@ async def watch(
         records = await _poll(proxies, options, now - started + options.since, notify)
         for proxy, record in records:
             show(proxy, record)
+        if is_first and options.since:
+            gaps = [IncompleteRecords(str(tapped.proxy), tapped.gap) for tapped in proxies if tapped.gap is not None]
+            _report_dropped(gaps, notify)
         if is_first and all(tapped.problem for tapped in proxies):
             raise StartError("no proxy responds", exit_code=UNREACHABLE)
         is_first = False
@@ -153,6 +158,12 @@ async def watch(
         await trio.sleep(POLL_INTERVAL)
 
 
+def _report_dropped(incomplete: Iterable[IncompleteRecords], notify: Notify) -> None:
+    names = sorted({row.proxy for row in incomplete if row.gap.has_dropped})
+    if names:
+        notify(f"this period is incomplete: {first_names(names)} had no space for some records; use the access log")
+
+
 def _report_no_record(unasked: int, notify: Notify) -> None:
     """``unasked``: the number of proxies that have not responded, or do not record. Earlier messages have the reasons."""
     if unasked:
@@ -163,7 +174,7 @@ def _report_no_record(unasked: int, notify: Notify) -> None:
 
 async def _poll(
     proxies: Sequence[TappedProxy], options: TapOptions, lookback: float, notify: Notify
-) -> list[tuple[AdminEndpoint, Record]]:
+) -> list[tuple[AdminEndpoint, RecordedRequest]]:
     """New records, the oldest first. A silent proxy is reported once, and asked again later."""
     now = trio.current_time()
     queries = {tapped: (tapped.client, tapped.query(options, lookback)) for tapped in proxies if now >= tapped.due}
@@ -176,14 +187,14 @@ async def _poll(
     for tapped, response in responses.items():
         if response.problem and response.problem != tapped.recording_problem:
             not_recording.append(NotRecording(str(tapped.proxy), response.problem))
-        tapped.problem, tapped.recording_problem = "", response.problem
+        tapped.problem, tapped.recording_problem, tapped.gap = "", response.problem, response.gap
     report_not_recording(not_recording, notify)
     records = [
         (tapped.proxy, record)
         for tapped, response in responses.items()
         for record in tapped.shown.take(response.requests)
     ]
-    return sorted(records, key=lambda each: each[1]["ended"])
+    return sorted(records, key=lambda each: each[1].ended)
 
 
 @attrs.define(eq=False)
@@ -199,10 +210,10 @@ class RecordCursor:
         """The end of the last record."""
         return max((ended for _, ended in self._last.values()), default=None)
 
-    def take(self, newest_first: Sequence[Record]) -> Iterable[Record]:
+    def take(self, newest_first: Sequence[RecordedRequest]) -> Iterable[RecordedRequest]:
         """The new records, the oldest first."""
         for record in reversed(newest_first):
-            worker, number, ended = record.get("worker", 0), record["number"], record["ended"]
+            worker, number, ended = record.worker, record.number, record.ended
             last, until = self._last.get(worker, (number - 1, 0.0))
             # A new worker starts its numbers again.
             if number > last or ended > until + JITTER:
@@ -223,7 +234,8 @@ class TappedProxy:
     due: float = 0.0
     """The next time to ask (trio's clock)."""
     recording_problem: str = ""
-    """That of its last response."""
+    gap: RecordGap | None = None
+    """As ``recording_problem``, that of its last response."""
 
     def query(self, options: TapOptions, lookback: float) -> dict[str, str]:
         """The next query. ``lookback``: seconds to the first moment to show, while there are no records yet."""
@@ -312,15 +324,16 @@ class MeshTapOutput:
         if first:
             for line in _response_notices(response, live=live):
                 self.notify(line)
+            _report_dropped(response.incomplete, self.notify)
         not_recording = frozenset(response.not_recording)
         report_not_recording(not_recording - self._not_recording, self.notify)
         self._not_recording = not_recording
         records = [
-            (AdminEndpoint(each.workload, each.namespace, each.kind, NO_ADDRESS), record)
+            (AdminEndpoint(each.workload, each.namespace, each.kind, NO_ADDRESS, node=each.name), record)
             for each in response.proxies
             for record in self._new_records(each)
         ]
-        for proxy, record in sorted(records, key=lambda each: each[1]["ended"]):
+        for proxy, record in sorted(records, key=lambda each: each[1].ended):
             self.show(proxy, record)
         missed = response.more if first else not filtered and any(cursor.missed for cursor in self._cursors.values())
         if missed and not self._overflow_reported:
@@ -337,9 +350,9 @@ class MeshTapOutput:
             self.notify(f"{problem}; retrying")
         self._error = problem
 
-    def _new_records(self, proxy: ProxyTapResult) -> Iterable[Record]:
+    def _new_records(self, proxy: ProxyTapResult) -> Iterable[RecordedRequest]:
         cursor = self._cursors.setdefault((proxy.namespace, proxy.name), RecordCursor())
-        return cursor.take([{"node": proxy.name, **attrs.asdict(record)} for record in proxy.requests])
+        return cursor.take(proxy.requests)
 
 
 def _response_notices(response: TapResponse, *, live: bool) -> Iterable[str]:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import re
 import shutil
-from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Annotated, Any
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Annotated
 
 import attrs
 import typer
@@ -15,6 +15,7 @@ from meshd.cli.output import OutputOption, emit_data, print_message
 from meshd.unknown import UnknownResult
 
 if TYPE_CHECKING:
+    from meshd.protocol.messages.recorder import RecordedRequest
     from meshd.telemetry.calls.hops import Hop
 
 HEXADECIMAL = re.compile(r"[0-9A-Fa-f-]+")
@@ -73,7 +74,7 @@ def why(
         else run_async(find_local_hops, request_id, tuple(proxies or ()), print_message)
     )
     if output != "table":
-        emit_data(output, [{"proxy": hop.proxy, **hop.record} for hop in hops])
+        emit_data(output, [{"proxy": hop.proxy, **attrs.asdict(hop.record)} for hop in hops])
     else:
         _print_hops(hops, control)
     if unknown:
@@ -83,16 +84,16 @@ def why(
 def _print_hops(hops: list[Hop], control: str) -> None:
     from meshd.cli.tap.positions import ResourcePositions
     from meshd.cli.tap.text import request_details
-    from meshd.cli.why.conclusion import find_conclusions
+    from meshd.telemetry.calls.summary import summarize_request
 
     positions = ResourcePositions(control)
-    hops = [attrs.evolve(hop, record={**hop.record, **_with_positions(hop.record, positions.add_to)}) for hop in hops]
-    for line in request_details(hops, shutil.get_terminal_size().columns, None, find_conclusions(hops)):
+    hops = [attrs.evolve(hop, record=_with_positions(hop.record, positions.add_to)) for hop in hops]
+    for line in request_details(summarize_request(hops), shutil.get_terminal_size().columns, None):
         print(line)
 
 
-def _with_positions(record: Mapping[str, Any], add_to: Callable[[str], str]) -> dict[str, str]:
-    """The texts of a record that name resources, with their files and lines."""
+def _with_positions(record: RecordedRequest, add_to: Callable[[str], str]) -> RecordedRequest:
+    """The record with the file and the line after each resource in its texts."""
     # A filter of an EnvoyFilter has a name such as ``lua[EnvoyFilter/default/login]``.
-    answered_by = re.sub(r"\[EnvoyFilter/(.*)\]$", r" of EnvoyFilter \1", record["answered_by"])
-    return {"reason": add_to(record["reason"]), "answered_by": add_to(answered_by)}
+    answered_by = re.sub(r"\[EnvoyFilter/(.*)\]$", r" of EnvoyFilter \1", record.answered_by)
+    return attrs.evolve(record, reason=add_to(record.reason), answered_by=add_to(answered_by))

@@ -8,19 +8,16 @@ from contextlib import AsyncExitStack
 from functools import partial
 from typing import NamedTuple
 
-import attrs
-
 from meshd.app.process.runtime import open_dependencies
 from meshd.cli.clients.control import query_control_plane, resolve_control_plane
 from meshd.cli.clients.meshes import hot_restart_directory
 from meshd.cli.clients.proxy import AdminEndpoint, client_of, fetch_from_proxies, find_proxies
-from meshd.cli.tap.text import sort_hops
 from meshd.cli.tap.watch import Notify, report_hanging
 from meshd.errors import UNREACHABLE, WRONG_USAGE, ConfigError, StartError
 from meshd.grouping import grouped
 from meshd.net.clients.http import ServiceClient
 from meshd.protocol.messages.recorder import NotRecording, RecallRequest, RecallResponse
-from meshd.telemetry.calls.hops import Hop, has_gap
+from meshd.telemetry.calls.hops import Hop, build_tree, group_by_request
 from meshd.telemetry.recorder.json import MAX_RESPONSE_RECORDS
 from meshd.text import first_names, format_count
 from meshd.unknown import Unknown, UnknownResult
@@ -80,7 +77,7 @@ def find_mesh_hops(request: str, control: str, notify: Notify) -> FoundHops:
     queried = format_count(response.queried, "proxy", "proxies")
     silent = [f"{response.silent} of {queried} did not respond"] if response.silent else []
     hops = [
-        Hop(f"{each.kind} {each.namespace}/{each.name}", attrs.asdict(record))
+        Hop(f"{each.kind} {each.namespace}/{each.name}", record)
         for each in response.proxies
         for record in each.requests
     ]
@@ -98,7 +95,11 @@ async def collect_request_hops(
     if not responses:
         raise StartError("; ".join(("no proxy responds", *problems)), exit_code=UNREACHABLE)
     not_recording = [NotRecording(str(proxy), page.problem) for proxy, page in responses.items() if page.problem]
-    hops = [Hop(str(proxy), record) for proxy, response in responses.items() for record in response.requests]
+    hops = [
+        Hop(str(proxy), record, str(proxy.admin))
+        for proxy, response in responses.items()
+        for record in response.requests
+    ]
     missing = _missing_records(problems, not_recording)
     return _found_hops(request, hops, len(responses) - len(not_recording), missing, notify)
 
@@ -116,17 +117,17 @@ def _found_hops(
 ) -> FoundHops:
     if missing and not unsorted:
         raise UnknownResult(missing, f"no proxy that could be asked has the request {request!r}")
-    hops = _single_request_hops(request, unsorted, responses)
-    if missing and has_gap(hops):
+    nodes = build_tree(_single_request_hops(request, unsorted, responses))
+    hops = [node.hop for node in nodes]
+    if missing and any(node.has_gap for node in nodes):
         return FoundHops(hops, missing)
     for reason in missing:
         notify(str(reason))
     return FoundHops(hops, ())
 
 
-def _single_request_hops(request: str, unsorted: Sequence[Hop], responses: int) -> list[Hop]:
-    """The hops in order, if they belong to one request."""
-    hops = sort_hops(unsorted)
+def _single_request_hops(request: str, hops: Sequence[Hop], responses: int) -> Sequence[Hop]:
+    """The hops, if they belong to one request."""
     if not hops and responses <= 0:
         raise StartError(f"no request {request!r}: no proxy that records requests has responded", exit_code=1)
     if not hops:
@@ -137,10 +138,11 @@ def _single_request_hops(request: str, unsorted: Sequence[Hop], responses: int) 
             " find the new ID with `meshd tap --since 1h`",
             exit_code=1,
         )
-    ids = list(dict.fromkeys(hop.record["id"] for hop in hops if hop.record["id"].startswith(request)))
+    by_id = group_by_request(hops, request)
+    ids = list(by_id)
     if len(ids) > 1:
         more = ", ..." if len(ids) > MAX_LISTED_NAMES else ""
         raise StartError(
             f"{len(ids)} request IDs have this prefix: {', '.join(ids[:MAX_LISTED_NAMES])}{more}", exit_code=1
         )
-    return hops
+    return by_id[ids[0]]

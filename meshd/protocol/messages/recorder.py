@@ -10,6 +10,7 @@ wait for the proxies that it refuses because of their release.
 
 from __future__ import annotations
 
+import json
 import re
 from typing import Any, Final
 
@@ -21,20 +22,39 @@ from meshd.protocol.messages.validators import (
     between,
     require,
 )
+from meshd.protocol.snapshot.codec import Codecs
+from meshd.protocol.snapshot.formats import FIRST_FORMAT, Gate
 
 MAX_RECALL_RECORDS: Final = 50
 """The maximum number of records from one proxy."""
-_ID: Final = re.compile(r"[\x21-\x7e]{4,128}")
+MAX_ID_LENGTH: Final = 8192
+"""The characters of an ID that an operator searches for. No record has a longer one."""
+MAX_QUERY_ID_SIZE: Final = 128
+"""The bytes of such an ID in the header of a query to a proxy."""
+_NOT_IN_ID: Final = re.compile(r"[\x00\r\n\ud800-\udfff]")
+_ALWAYS_WRITTEN: Final = {"always_written": True}
 
 
-_is_id = require(_ID.fullmatch, lambda _: "expected 4 to 128 characters of a request ID or trace ID")
+def _id(min_length: int) -> Check:
+    return require(
+        lambda text: min_length <= len(text) <= MAX_ID_LENGTH and _NOT_IN_ID.search(text) is None,
+        lambda _: f"expected {min_length} to {MAX_ID_LENGTH} characters of a request ID or trace ID, in one line",
+    )
+
+
+def query_id(request_id: str) -> str:
+    """Return the beginning of an ID that fits into a query to a proxy. The control plane compares the rest."""
+    prefix = request_id[:MAX_QUERY_ID_SIZE]
+    while len(json.dumps(prefix)) - len('""') > MAX_QUERY_ID_SIZE:
+        prefix = prefix[:-1]
+    return prefix
 
 
 @attrs.frozen
 class RecallRequest:
     """An operator's search for one request."""
 
-    id: str = attrs.field(validator=_is_id)
+    id: str = attrs.field(validator=_id(4))
 
 
 @attrs.frozen
@@ -55,8 +75,8 @@ class FoundPolicy:
 
 
 @attrs.frozen
-class FoundRequest:
-    """A recorded request: the fields of ``telemetry/recorder/json.py`` without headers."""
+class RecordedRequest:
+    """A proxy's record of a request, or of a TCP connection, which has no ``method``. Secrets are masked."""
 
     id: str
     trace: str
@@ -73,6 +93,7 @@ class FoundRequest:
     path: str
     sent_path: str
     status: int
+    """0 without a response."""
     grpc_status: int
     flags: tuple[str, ...]
     detail: str
@@ -92,9 +113,60 @@ class FoundRequest:
     failure: str
     service_time_ms: int
     version: str
-    allowed_by: str = attrs.field(default="", kw_only=True)
+    allowed_by: str = ""
     """The rule that allowed the request, such as ``AuthorizationPolicy default/reviews rule 0``; "" if none was
     necessary or known."""
+    worker: int = attrs.field(default=0, metadata=_ALWAYS_WRITTEN)
+    """The worker; 0 if there is only one."""
+    # COMPAT(0.9.0): the next fields have defaults, because its proxies and control planes omit them in some messages.
+    number: int = attrs.field(default=0, metadata=_ALWAYS_WRITTEN)
+    """The number of the request since the start of the proxy; each worker counts separately."""
+    protocol: str = attrs.field(default="", metadata=_ALWAYS_WRITTEN)
+    bytes_received: int = attrs.field(default=0, metadata=_ALWAYS_WRITTEN)
+    bytes_sent: int = attrs.field(default=0, metadata=_ALWAYS_WRITTEN)
+    listener: str = ""
+    chain: str = ""
+
+    @property
+    def started(self) -> float:
+        """Seconds since the epoch, as ``ended``."""
+        return self.ended - self.duration_ms / 1000
+
+    @property
+    def is_inbound(self) -> bool:
+        return self.direction == "inbound"
+
+    def has_id(self, text: str, *, exact: bool = False) -> bool:
+        """Whether its ID or its trace ID begins with a text. With ``exact``, whether its ID is that text."""
+        if exact:
+            return self.id == text
+        return self.id.startswith(text) or self.trace.startswith(text)
+
+
+@attrs.frozen(kw_only=True)
+class RequestWithHeaders(RecordedRequest):
+    """A record on a proxy's admin page. No message has this type, so that headers stay on their machine."""
+
+    request_headers: tuple[tuple[str, str], ...]
+    response_headers: tuple[tuple[str, str], ...]
+
+
+@attrs.frozen
+class RecordGap:
+    """The first part of a searched period, for which a proxy may lack matching records."""
+
+    until: float
+    """Seconds since the epoch."""
+    has_dropped: bool
+    """Whether the proxy had no space for them. Otherwise, it has started at this time."""
+
+
+@attrs.frozen
+class RecordedRequests:
+    """The response of a proxy's recorder, newest requests first."""
+
+    requests: tuple[RecordedRequest, ...]
+    gap: RecordGap | None = None
 
 
 @attrs.frozen
@@ -102,7 +174,7 @@ class SearchResult:
     """The response of a proxy to the search with this number."""
 
     number: int
-    requests: tuple[FoundRequest, ...] = ()
+    requests: tuple[RecordedRequest, ...] = ()
 
 
 @attrs.frozen
@@ -112,7 +184,7 @@ class ProxySearchResult:
     name: str
     namespace: str
     kind: str
-    requests: tuple[FoundRequest, ...]
+    requests: tuple[RecordedRequest, ...]
 
 
 @attrs.frozen
@@ -174,15 +246,18 @@ class TapRequest:
     proxies: tuple[str, ...] = attrs.field(default=(), validator=_are_names)
     """Names such as ``reviews``, ``reviews-v1``, ``default/reviews``, or a name of ``proxy-status``; empty for every
     proxy."""
-    id: str = attrs.field(default="", validator=_text(128))
+    id: str = attrs.field(default="", validator=_id(0))
     """The beginning of the request ID or the trace ID."""
     status: str = attrs.field(default="", validator=_is_status)
+    """A status or a class. ``5xx`` includes the requests without a response."""
     path: str = attrs.field(default="", converter=_percent_encoded, validator=_text(256))
     """The beginning of the path."""
     since: int = attrs.field(default=60, validator=between(0, MAX_TAP_PERIOD))
     """The length of the searched period in seconds."""
     limit: int = attrs.field(default=100, validator=between(1, MAX_TAP_REQUESTS))
     """The maximum number of requests; the newest ones are returned."""
+    exact: bool = False
+    """Whether ``id`` is a whole request ID."""
 
 
 @attrs.frozen
@@ -195,19 +270,7 @@ class TapQuery:
     path: str
     since: float
     limit: int
-
-
-@attrs.frozen
-class TappedRequest(FoundRequest):
-    """A request with its number, which distinguishes it from the others of the same proxy."""
-
-    number: int
-    """The number of the request since the start of the proxy; each worker counts separately."""
-    worker: int
-    """The worker; 0 if there is only one."""
-    protocol: str
-    bytes_received: int
-    bytes_sent: int
+    exact: bool = False
 
 
 @attrs.frozen
@@ -215,9 +278,18 @@ class TapResult:
     """The response of a proxy to the search with this number, newest requests first."""
 
     number: int
-    requests: tuple[TappedRequest, ...] = ()
+    requests: tuple[RecordedRequest, ...] = ()
     more: bool = False
     """Whether there are older requests that match."""
+    gap: RecordGap | None = None
+
+
+@attrs.frozen
+class IncompleteRecords:
+    """A proxy whose records do not cover the searched period."""
+
+    proxy: str
+    gap: RecordGap
 
 
 @attrs.frozen
@@ -228,7 +300,7 @@ class ProxyTapResult:
     workload: str
     namespace: str
     kind: str
-    requests: tuple[TappedRequest, ...]
+    requests: tuple[RecordedRequest, ...]
 
 
 @attrs.frozen
@@ -245,3 +317,19 @@ class TapResponse:
     older: int
     more: bool
     not_recording: tuple[NotRecording, ...] = ()
+    incomplete: tuple[IncompleteRecords, ...] = ()
+
+
+_NEW_PARTS: Final = (
+    *(f"RecordedRequest.{name}" for name in ("worker", "number", "protocol", "bytes_received", "bytes_sent")),
+    *("RecordedRequest.listener", "RecordedRequest.chain", "TapResult.gap", "TapRequest.exact", "TapQuery.exact"),
+)
+_CODECS: Final = Codecs(FIRST_FORMAT, gates=(Gate("", FIRST_FORMAT, *_NEW_PARTS, protects=False),))
+
+
+def write_for_any_release(message: object) -> bytes:
+    """A query or a result as JSON, for a proxy or a control plane.
+
+    COMPAT(0.9.0): its programs refuse a message with an unknown field, unless the field is marked as optional.
+    """
+    return json.dumps(_CODECS.of(type(message)).write(message), separators=(",", ":")).encode("ascii")

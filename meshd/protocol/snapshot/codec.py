@@ -430,7 +430,12 @@ def _record_reader(kind: type, fields: Fields, codecs: Codecs) -> Read:
 
 
 def _default(field: attrs.Attribute[typing.Any]) -> typing.Any:
-    """The default value of a field. For a field without one: an object that equals no value."""
+    """The value that is left out. For a field without a default: an object that equals no value.
+
+    The same applies with ``metadata={"always_written": True}``, for a field that only some writers have.
+    """
+    if field.metadata.get("always_written"):
+        return attrs.NOTHING
     default: typing.Any = field.default
     factory = getattr(default, "factory", None)
     return default if factory is None else factory()

@@ -6,15 +6,14 @@ can differ. Therefore the URL counts first between two proxies, and only duratio
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, Final
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final
 
 import attrs
 
 from meshd.errors import ResponseFlag
-
-Record = Mapping[str, Any]
-"""A request in the form of ``telemetry/recorder/json.py``."""
+from meshd.protocol.messages import outcomes
+from meshd.protocol.messages.recorder import RecordedRequest
 
 _HARMLESS_FLAGS: Final = frozenset({ResponseFlag.DELAY_INJECTED.value, ResponseFlag.DOWNSTREAM_TERMINATION.value})
 """With a good status, these are no failure: a client may end a stream at any time."""
@@ -25,17 +24,15 @@ class Hop:
     """A proxy's record of a request."""
 
     proxy: str
-    record: Record
+    """The name for people."""
+    record: RecordedRequest
+    instance: str = ""
+    """Distinguishes proxies with the same name."""
 
     @property
-    def started(self) -> float:
-        """Seconds since the epoch."""
-        return self.ended - float(self.record["duration_ms"]) / 1000
-
-    @property
-    def ended(self) -> float:
-        """Seconds since the epoch."""
-        return float(self.record["ended"])
+    def place(self) -> tuple[str, str]:
+        """Identifies the proxy."""
+        return self.proxy, self.instance
 
 
 @attrs.define(eq=False)
@@ -48,22 +45,26 @@ class HopNode:
     children: list[HopNode] = attrs.Factory(list)
 
     @property
-    def record(self) -> Record:
+    def record(self) -> RecordedRequest:
         return self.hop.record
 
     @property
     def is_inbound(self) -> bool:
-        return bool(self.record["direction"] == "inbound")
+        return self.record.is_inbound
 
     @property
     def lacks_sender(self) -> bool:
         """Whether it came with mutual TLS from a proxy whose record is missing."""
-        return bool(self.record["mtls"]) and self.is_inbound and self.parent is None
+        return self.record.mtls and self.is_inbound and self.parent is None
 
     @property
     def lacks_receiver(self) -> bool:
         """Whether it went with mutual TLS to a proxy whose record is missing."""
-        return bool(self.record["upstream_mtls"]) and not self.is_inbound and not self.children
+        return self.record.upstream_mtls and not self.is_inbound and not self.children
+
+    @property
+    def has_gap(self) -> bool:
+        return self.lacks_sender or self.lacks_receiver
 
     def descendants(self) -> Iterator[HopNode]:
         """Yield this hop, and then each of its calls with all that follows from it."""
@@ -80,53 +81,70 @@ class HopNode:
             node = node.parent
 
 
-def has_gap(hops: Sequence[Hop]) -> bool:
-    """Whether a hop has used mutual TLS with a proxy whose record is missing."""
-    return any(node.lacks_sender or node.lacks_receiver for node in build_tree(hops))
+def group_by_request(hops: Iterable[Hop], prefix: str) -> dict[str, list[Hop]]:
+    """Group the results of a search by the request ID or trace ID that has the prefix. A whole ID excludes others."""
+    by_id: dict[str, list[Hop]] = {}
+    for hop in sorted(hops, key=lambda hop: hop.record.started):
+        found_id = hop.record.id if hop.record.id.startswith(prefix) else hop.record.trace
+        by_id.setdefault(found_id, []).append(hop)
+    return {prefix: by_id[prefix]} if prefix in by_id else by_id
 
 
-def build_tree(hops: Sequence[Hop]) -> list[HopNode]:
-    """Return a node for each hop, with its caller and its calls. ``hops`` are in the order of their starts."""
-    nodes = [HopNode(number, hop) for number, hop in enumerate(hops, 1)]
+def build_tree(hops: Iterable[Hop]) -> list[HopNode]:
+    """Return a numbered node for each hop. Each follows its caller, even if the clock of its machine is behind."""
+    by_start = sorted(hops, key=lambda hop: (hop.record.started, hop.record.is_inbound))
+    nodes = [HopNode(number, hop) for number, hop in enumerate(by_start, 1)]
     # Outbound hops come first, because their parents are certain, and rule out a cycle for the others.
-    for node in sorted(nodes, key=lambda node: node.record["direction"] != "outbound"):
+    for node in sorted(nodes, key=lambda node: node.record.direction != "outbound"):
         others = [other for other in nodes if node not in other.path_to_root()]
-        if node.record["direction"] == "outbound":
+        if node.record.direction == "outbound":
             node.parent = _find_received(node, others)
         else:
             node.parent = _find_sender(node, others)
         if node.parent is not None:
             node.parent.children.append(node)
-    return nodes
+    in_call_order = [node for root in nodes if root.parent is None for node in root.descendants()]
+    for number, node in enumerate(in_call_order, 1):
+        node.number = number
+    return in_call_order
 
 
 def _find_received(call: HopNode, others: Sequence[HopNode]) -> HopNode | None:
     """The request for which an application has made this call."""
-    received = [other for other in others if other.is_inbound and other.hop.proxy == call.hop.proxy]
-    earlier = [other for other in received if other.hop.started <= call.hop.started]
-    return max(earlier, key=lambda other: (other.hop.ended >= call.hop.started, other.hop.started), default=None)
+    received = [other for other in others if other.is_inbound and other.hop.place == call.hop.place]
+    earlier = [other for other in received if other.record.started <= call.record.started]
+    return max(
+        earlier, key=lambda other: (other.record.ended >= call.record.started, other.record.started), default=None
+    )
 
 
 def _find_sender(received: HopNode, others: Sequence[HopNode]) -> HopNode | None:
     """The hop that has sent this request."""
-    record, started = received.record, received.hop.started
+    record, started = received.record, received.record.started
     ranks = {}
     for other in others:
-        if other.is_inbound or not other.record["host"]:
+        if other.is_inbound or not other.record.host:
             continue
         # Only the two ends of a TCP connection share its ID.
-        has_same_host = other.record["authority"] == record["authority"] or not record["method"]
-        was_running = other.hop.started <= started <= other.hop.ended
+        has_same_host = other.record.authority == record.authority or not record.method
+        was_running = other.record.started <= started <= other.record.ended
         # A gateway forwards a request with its host, so only the time shows which of two gateways came first.
         if was_running or (has_same_host and received.is_inbound):
-            has_same_path = other.record["sent_path"] == record["path"]
-            ranks[other] = (has_same_host, has_same_path, was_running, -abs(started - other.hop.started))
+            has_same_path = other.record.sent_path == record.path
+            ranks[other] = (has_same_host, has_same_path, was_running, -abs(started - other.record.started))
     return max(ranks, key=ranks.__getitem__, default=None)
 
 
-def has_failed(record: Record) -> bool:
-    """Whether a request or connection had no good result."""
-    if not record["method"]:
-        return bool(record["flags"] or record["reason"])
-    is_good = 0 < record["status"] < 400 and record["grpc_status"] <= 0
-    return not is_good or not _HARMLESS_FLAGS.issuperset(record["flags"])
+def outcome_of(record: RecordedRequest) -> str:
+    """Return the outcome by which the service graph and ``meshd check`` count a request or connection."""
+    if record.method:
+        return outcomes.request_outcome(record.status, record.grpc_status, record.flags)
+    return outcomes.connection_outcome(record.flags, has_response=record.bytes_sent > 0)
+
+
+def has_failed(record: RecordedRequest) -> bool:
+    """Whether a request or connection had no good result. Unlike ``outcomes.FAILED``, this includes refusals."""
+    if not record.method:
+        return bool(record.flags or record.reason or record.failure)
+    is_good = outcome_of(record) in (outcomes.GOOD, outcomes.REDIRECTED)
+    return not is_good or not _HARMLESS_FLAGS.issuperset(record.flags)

@@ -13,6 +13,7 @@ space, which successful requests cannot use.
 from __future__ import annotations
 
 import heapq
+import math
 from collections import deque
 from collections.abc import Callable, Iterator
 from functools import partial
@@ -40,7 +41,7 @@ FAILURE_SHARE: Final = 0.5
 _DIVIDER: Final = b"\0"
 _TEXT_COUNT: Final = 7
 _Record = tuple[Any, ...]
-"""The size, the number, and the other fields in the order of ``_record``. A plain tuple, for speed."""
+"""The size, the number, the texts, the end, and the other fields in the order of ``_record``. A plain tuple, for speed."""
 
 
 class _Ring:
@@ -51,7 +52,7 @@ class _Ring:
         per_second: Maximum bytes of new records in every later second.
     """
 
-    __slots__ = ("_per_second", "budget", "max_size", "records", "size")
+    __slots__ = ("_per_second", "budget", "dropped_until", "max_size", "records", "size")
 
     def __init__(self, max_size: float, per_second: float) -> None:
         self.max_size = max_size
@@ -59,6 +60,7 @@ class _Ring:
         self.records: deque[_Record] = deque()
         self.size = 0
         self.budget = max_size
+        self.dropped_until = -math.inf
 
     def refill(self, seconds: int) -> None:
         """This number of seconds has passed."""
@@ -71,7 +73,9 @@ class _Ring:
 
     def drop(self) -> None:
         """Remove the oldest record."""
-        self.size -= self.records.popleft()[0]
+        record = self.records.popleft()
+        self.size -= record[0]
+        self.dropped_until = record[3]
 
 
 class Recorder:
@@ -85,13 +89,16 @@ class Recorder:
     __slots__ = (
         "_count",
         "_failures",
+        "_overflowed_at",
         "_second",
+        "_skipped_until",
         "_successes",
         "_wall_clock",
         "catch_up",
         "max_size",
         "searched_version",
         "secret_names",
+        "started",
     )
 
     def __init__(self, max_size: int, wall_clock: Callable[[], float]) -> None:
@@ -107,6 +114,19 @@ class Recorder:
         self._failures = _Ring(max_size * FAILURE_SHARE, max_size * FAILURE_SHARE / FAILURE_RETENTION)
         self._count = 0
         self._second = 0
+        self.started = 0.0
+        """The wall clock at the first configuration."""
+        # The ends of the last exchange without a record, and of the last failure without space among the failures.
+        self._skipped_until = -math.inf
+        self._overflowed_at = -math.inf
+
+    def dropped_until(self, *, only_failures: bool) -> float:
+        """The time on trio's clock after which all exchanges have a record, or all failures."""
+        self.catch_up()
+        until = max(self._successes.dropped_until, self._skipped_until)
+        if only_failures:
+            until = min(until, self._overflowed_at)
+        return max(until, self._failures.dropped_until)
 
     @property
     def count(self) -> int:
@@ -116,6 +136,7 @@ class Recorder:
 
     def reader(self, version: str) -> Reader | None:
         """The observer that records the exchanges of one configuration; None when nothing is recorded."""
+        self.started = self.started or self._wall_clock()
         return Reader(partial(self._read, version)) if self.max_size else None
 
     def _read(self, version: str, exchanges: Iterator[Exchange], _now: float) -> None:
@@ -134,14 +155,21 @@ class Recorder:
             for exchange in exchanges:
                 count += 1
                 failed = exchange.status >= 400 or exchange.flags or exchange.attempts > 1 or exchange.grpc_status > 0
-                ring = failures if failed and failures.budget > 0.0 else successes
+                ring = successes
+                if failed and failures.budget > 0.0:
+                    ring = failures
+                elif failed:
+                    self._overflowed_at = exchange.ended
                 if newest or ring.budget > 0.0:
                     self._add(ring, _record(count, version, exchange))
                 else:
                     skipped = exchange
         finally:
             self._count = count
-        if skipped is not None and skipped is exchange:
+        if skipped is None:
+            return
+        self._skipped_until = skipped.ended
+        if skipped is exchange:
             # The latest exchange is always recorded.
             self._add(successes, _record(count, version, skipped))
 

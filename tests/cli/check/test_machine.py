@@ -30,6 +30,7 @@ from meshd.net.clients.json import decode_json
 from meshd.protocol.messages.health import HERE, INCIDENTS, PROXIES, Check, HealthResponse, Line
 from meshd.protocol.messages.operator import FindingRow
 from meshd.units import DAYS
+from tests.support.builders.exchanges import finished, recorded
 from tests.support.builders.pki import REVIEWS, make_ca
 
 NOW = time.time()
@@ -98,16 +99,19 @@ def test_a_new_proxy_with_a_known_problem_is_not_starting() -> None:
     assert len(problems(proxies=(proxy("no certificate yet", uptime=2, problem="connection refused"),))) == 2
 
 
+FAILED_CALL = recorded(finished(), cluster="outbound|80||db", direction="outbound", status=503, reason="down")
+
+
+def test_requests_without_a_response_have_failed() -> None:
+    unanswered = attrs.evolve(FAILED_CALL, status=0, flags=("DC",), reason="")
+    requests = tuple(attrs.evolve(unanswered, number=number) for number in range(5))
+    (counted,) = recorded_requests((attrs.evolve(proxy(), requests=requests),))
+    assert (counted.state, counted.cause) == ("error", "the client disconnected, often after its own timeout")
+
+
 @pytest.mark.parametrize(("step", "states"), [(1, ["error"]), (100, [])])
 def test_the_recorded_failures_of_a_busy_proxy_prove_nothing(step: int, states: list[str]) -> None:
-    record = {
-        "cluster": "outbound|80||db",
-        "direction": "outbound",
-        "method": "GET",
-        "status": 503,
-        "reason": "refused",
-    }
-    requests = tuple(record | {"number": number * step} for number in range(5))
+    requests = tuple(attrs.evolve(FAILED_CALL, number=number * step) for number in range(5))
     assert [each.state for each in recorded_requests((attrs.evolve(proxy(), requests=requests),))] == states
 
 
@@ -116,8 +120,7 @@ def test_the_recorded_failures_of_a_busy_proxy_prove_nothing(step: int, states: 
     [("error", True, False), ("error", False, True), ("warning", True, True), ("ok", True, True)],
 )
 def test_an_outage_replaces_the_failed_requests_of_connected_proxies(incident, is_connected, is_listed) -> None:
-    record = {"cluster": "outbound|80||db", "direction": "outbound", "method": "GET", "status": 503, "reason": "down"}
-    local = attrs.evolve(proxy(), requests=tuple(record | {"number": number} for number in range(5)))
+    local = attrs.evolve(proxy(), requests=tuple(attrs.evolve(FAILED_CALL, number=number) for number in range(5)))
     reported = _ReportedState({local.node} if is_connected else set())
     lines = _check_machine(Machine((local,)), [Line(INCIDENTS, incident, "db fails")], reported, NOW)
     assert ("all or nearly all requests to 1 service fail" in [line.text for line in lines]) is is_listed

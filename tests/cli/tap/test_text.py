@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from datetime import timedelta, timezone
 
-import attrs
 import pytest
 
-from meshd.cli.tap.text import TABLE_HEADER, connection_reason, record_line, request_details, sort_hops
+from meshd.cli.tap.text import TABLE_HEADER, connection_reason, record_line, request_details
 from meshd.net.http.headers import ResponseHead
-from meshd.protocol.messages.recorder import FoundRequest
+from meshd.protocol.messages.recorder import FoundPolicy
 from meshd.telemetry.calls.hops import Hop
+from meshd.telemetry.calls.summary import summarize_request
 from tests.support.builders.exchanges import finished, opaque, recorded, refused
 
 
@@ -34,15 +34,11 @@ def test_no_line_is_too_long_and_none_commands_the_terminal(width: int) -> None:
     exchange.request.authority = b"shop\x1b]0;x\x07"
     exchange.reason = "because \x1b[31m of " + "many words " * 50
     record = recorded(exchange)
-    lines = [record_line("p\x1b", record, width), *request_details([Hop("sidecar default/p\x1b", record)], width)]
+    lines = [
+        record_line("p\x1b", record, width),
+        *request_details(summarize_request([Hop("sidecar default/p\x1b", record)]), width),
+    ]
     assert all(each.isprintable() and len(each) <= width for each in lines)
-
-
-def test_a_record_from_the_control_plane_has_fewer_fields() -> None:
-    exchange = refused()
-    exchange.request.authority = b"127.0.0.1:8000"
-    record = {name: value for name, value in recorded(exchange).items() if name in attrs.fields_dict(FoundRequest)}
-    assert "GET 127.0.0.1:8000/" in record_line("gateway", record, 0)
 
 
 def test_a_refused_connection_has_its_reason_in_the_next_line() -> None:
@@ -54,7 +50,7 @@ def test_a_refused_connection_has_its_reason_in_the_next_line() -> None:
     assert " ".join("\n".join(connection_reason(record, 80)).split()) == exchange.reason
     assert len(list(connection_reason(record, 0))) == 1
     assert not list(connection_reason(recorded(refused()), 80)), "a request has a status"
-    text = "\n".join(request_details([Hop("sidecar default/db", record)], 200))
+    text = "\n".join(request_details(summarize_request([Hop("sidecar default/db", record)]), 200))
     assert f"closed the connection: {exchange.reason}" in text
     assert "BlackHole" not in text
 
@@ -62,17 +58,19 @@ def test_a_refused_connection_has_its_reason_in_the_next_line() -> None:
 def test_times_are_those_of_whoever_looks() -> None:
     record = recorded(finished())
     there = timezone(timedelta(hours=5, minutes=30))
-    assert record["began"].startswith("1970-01-01T00:01:")
+    assert record.began.startswith("1970-01-01T00:01:")
     assert record_line("web", record, 80, there).startswith("05:31:")
-    assert " at 05:31:" in "\n".join(request_details([Hop("sidecar default/web", record)], 100, there))
+    assert " at 05:31:" in "\n".join(
+        request_details(summarize_request([Hop("sidecar default/web", record)]), 100, there)
+    )
 
 
 def test_a_story_names_the_rule_that_let_a_request_in() -> None:
     exchange = finished()
     exchange.allowed_by = "ns[default]-policy[readers]-rule[2]"
     record = recorded(exchange)
-    assert record["allowed_by"] == "AuthorizationPolicy default/readers rule 2"
-    text = "\n".join(request_details([Hop("sidecar default/reviews", record)], 100))
+    assert record.allowed_by == "AuthorizationPolicy default/readers rule 2"
+    text = "\n".join(request_details(summarize_request([Hop("sidecar default/reviews", record)]), 100))
     assert "policy    AuthorizationPolicy default/readers rule 2" in text
 
 
@@ -86,14 +84,17 @@ def test_a_story_tells_of_every_try_and_of_who_decided() -> None:
     server.answered_by, server.upstream_host, server.started = "authorization", "", 100.001
     server.detail = "rbac_access_denied_matched_policy[ns[default]-policy[no]-rule[0]]"
     server.reason = "denied by ns[default]-policy[no] rule 0: it matches path /reviews"
-    hops = sort_hops([Hop("sidecar default/reviews", recorded(server)), Hop("sidecar default/web", recorded(caller))])
-    text = "\n".join(request_details(hops, 100))
-    assert [hop.proxy for hop in hops] == ["sidecar default/web", "sidecar default/reviews"]
+    hops = [Hop("sidecar default/reviews", recorded(server)), Hop("sidecar default/web", recorded(caller))]
+    text = "\n".join(request_details(summarize_request(hops), 100))
+    assert [node.hop.proxy for node in summarize_request(hops).nodes] == [
+        "sidecar default/web",
+        "sidecar default/reviews",
+    ]
     assert "Hop 1, sidecar default/web, made 2 attempts." in text
     assert "attempt 1 10.0.0.2:9080: status 503, after 2 ms; then a retry" in text
     assert "attempt 2 10.0.0.3:9080; it responded in 3 ms" in text
     assert "Hop 2, sidecar default/reviews, decided 403: denied by AuthorizationPolicy default/no rule 0" in text
-    assert hops[1].record["policies"] == [{"document": "AuthorizationPolicy default/no", "rule": 0}]
+    assert hops[0].record.policies == (FoundPolicy("AuthorizationPolicy default/no", 0),)
 
 
 @pytest.mark.parametrize(
@@ -107,8 +108,8 @@ def test_a_story_tells_of_every_try_and_of_who_decided() -> None:
     ],
 )
 def test_a_local_port_is_shown_as_its_service(fields: dict[str, str], host: str) -> None:
-    record = {**recorded(finished()), "authority": "127.0.0.1:41234", **fields}
+    record = recorded(finished(), **{"authority": "127.0.0.1:41234", **fields})
     assert f"GET {host}/" in record_line("api-v1", record, 0)
-    details = "\n".join(request_details([Hop("sidecar default/api-v1", record)], 200))
+    details = "\n".join(request_details(summarize_request([Hop("sidecar default/api-v1", record)]), 200))
     assert details.startswith(f"GET {host}/")
-    assert record["authority"] in details
+    assert record.authority in details

@@ -4,11 +4,9 @@ from __future__ import annotations
 
 import os
 import random
-from collections.abc import Mapping
 from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 import pytest
 import trio
@@ -24,6 +22,7 @@ from meshd.errors import StartError
 from meshd.net.address import Address
 from meshd.net.handover import TransferableResources
 from meshd.net.memory import StaticResolver
+from meshd.protocol.messages.recorder import RecordedRequest
 from meshd.protocol.snapshot.route import DirectResponse
 from meshd.proxy.admin.server import Admin
 from meshd.telemetry.recorder.json import entries
@@ -59,8 +58,8 @@ async def test_what_comes_is_shown_once_and_in_order(
         seen: list[str] = []
         told: list[str] = []
 
-        def show(_proxy: AdminEndpoint, record: Mapping[str, Any]) -> None:
-            seen.append(record["path"])
+        def show(_proxy: AdminEndpoint, record: RecordedRequest) -> None:
+            seen.append(record.path)
 
         live = partial(watch, [TappedProxy(PROXY, console.client)], TapOptions(()), show, told.append)
         nursery.start_soon(live)
@@ -98,8 +97,8 @@ async def test_a_proxy_that_begins_later_is_seen_and_a_silent_one_told_of_once(
         async def join() -> list[TappedProxy]:
             return waiting.pop(0) if waiting else []
 
-        def show(proxy: AdminEndpoint, record: Mapping[str, Any]) -> None:
-            seen.append(f"{proxy.name} {record['path']}")
+        def show(proxy: AdminEndpoint, record: RecordedRequest) -> None:
+            seen.append(f"{proxy.name} {record.path}")
 
         # With a real clock, no two readings are equal.
         autojump_clock.rate = 1
@@ -133,10 +132,10 @@ async def test_who_remembers_a_request_and_who_does_not_answer(
         first, second = (entry.request_id.decode() for entry in entries(console.harness.engine.deps.recorder))
         told: list[str] = []
         (hop,), _ = await collect_request_hops(first, {PROXY: console.client}, told.append)
-        assert (hop.proxy, hop.record["path"]) == ("gateway default/door", "/b")
+        assert (hop.proxy, hop.record.path) == ("gateway default/door", "/b")
         with pytest.raises(StartError, match="no request 'zz' in the records of 1 proxy"):
             await collect_request_hops("zz", {PROXY: console.client}, told.append)
-        with pytest.raises(StartError, match=f"2 request IDs have this prefix: {first}, {second}"):
+        with pytest.raises(StartError, match=f"2 request IDs have this prefix: ({first}, {second}|{second}, {first})"):
             await collect_request_hops("", {PROXY: console.client}, told.append)
         nursery.cancel_scope.cancel()
 

@@ -2,27 +2,30 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any
-
 import attrs
 import pytest
 
 from meshd.cli.clients.proxy import AdminEndpoint
 from meshd.cli.tap.watch import OVERFLOW_MESSAGE, MeshTapOutput
 from meshd.errors import StartError
-from meshd.protocol.messages.recorder import NotRecording, ProxyTapResult, TappedRequest, TapResponse
+from meshd.protocol.messages.recorder import (
+    IncompleteRecords,
+    NotRecording,
+    ProxyTapResult,
+    RecordedRequest,
+    RecordGap,
+    TapResponse,
+)
 from tests.support.builders.exchanges import finished, recorded
 
-FIELDS = attrs.fields_dict(TappedRequest)
-RECORD = TappedRequest(worker=0, **{name: value for name, value in recorded(finished()).items() if name in FIELDS})
+RECORD = recorded(finished())
 
 
-def seen(*numbers: int) -> tuple[TappedRequest, ...]:
+def seen(*numbers: int) -> tuple[RecordedRequest, ...]:
     return tuple(attrs.evolve(RECORD, number=number, ended=float(number), path=f"/{number}") for number in numbers)
 
 
-def answer(more: bool = False, older: int = 0, **requests: tuple[TappedRequest, ...]) -> TapResponse:
+def answer(more: bool = False, older: int = 0, **requests: tuple[RecordedRequest, ...]) -> TapResponse:
     proxies = (ProxyTapResult(f"{name}.vm.1", name, "default", "sidecar", found) for name, found in requests.items())
     return TapResponse(tuple(proxies), 2, 0, older, more)
 
@@ -33,8 +36,8 @@ class Screen:
         self.messages: list[str] = []
         self.output = MeshTapOutput(self.show, self.messages.append)
 
-    def show(self, proxy: AdminEndpoint, record: Mapping[str, Any]) -> None:
-        self.lines.append(f"{proxy.name} {record['path']} {record['node']}")
+    def show(self, proxy: AdminEndpoint, record: RecordedRequest) -> None:
+        self.lines.append(f"{proxy.name} {record.path} {proxy.node}")
 
 
 def test_each_request_is_shown_once_in_the_order_of_their_ends() -> None:
@@ -94,3 +97,11 @@ def test_a_control_plane_that_is_away_is_told_of_once_each_time() -> None:
     screen.output.show_response(answer(), first=False, live=True, filtered=False)
     screen.output.report_error("gone")
     assert screen.messages == ["gone; retrying"] * 2
+
+
+def test_a_period_with_dropped_records_is_reported() -> None:
+    gaps = (IncompleteRecords("busy", RecordGap(1.0, True)), IncompleteRecords("new", RecordGap(1.0, False)))
+    screen = Screen()
+    response = attrs.evolve(answer(a=seen(1)), incomplete=gaps)
+    screen.output.show_response(response, first=True, live=False, filtered=False)
+    assert screen.messages == ["this period is incomplete: busy had no space for some records; use the access log"]

@@ -25,7 +25,7 @@ from meshd.analysis.sites.view import sites_view
 from meshd.config.documents.publish import CertificateFiles
 from meshd.config.model.findings import Finding
 from meshd.control.api.operator.console import static_response
-from meshd.control.api.operator.request_views import request_path
+from meshd.control.api.operator.request_views import request_list, request_path
 from meshd.control.api.requests import Response
 from meshd.control.health.verdict import Facts, build_verdict
 from meshd.net.http.headers import Headers
@@ -103,8 +103,11 @@ class ConsoleHandler(Handler):
             value = self.server.recorded[self.path]
         elif status == 200 and path == "/debug/graph":
             value = console_graph(value, query)
-        elif status == 200 and query.get("view") == "hops":
-            value = request_path(read(TapResponse, json.dumps(value).encode(), lenient=True), body["id"])
+        elif status == 200 and path == "/debug/requests":
+            found = read(TapResponse, json.dumps(value).encode(), limit=sys.maxsize, lenient=True)
+            value = request_list(found)
+            if query["view"] == "hops":
+                value = request_path(found, body["id"], query.get("hop", ""))
         plain = isinstance(value, dict | list)
         return Response(status, json.dumps(value).encode() if plain else write(value))
 

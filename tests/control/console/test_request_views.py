@@ -24,7 +24,7 @@ async def test_a_service_has_the_calls_that_did_not_reach_it(mesh: Mesh) -> None
 
     async def listed(**filters: Any) -> list[tuple[str, int]]:
         _, answer = await console.ask("/debug/requests?view=list", since=600, **filters)
-        return sorted((proxy["workload"], each["status"]) for proxy in answer["proxies"] for each in proxy["requests"])
+        return sorted((row["proxy"], int(row["status"])) for row in answer["rows"])
 
     for url in ("shop/b%c3%bccher", "other/"):
         await mesh.call("web", f"GET http://{url}")
@@ -43,14 +43,14 @@ async def test_a_service_has_the_calls_that_did_not_reach_it(mesh: Mesh) -> None
     assert (status, refusal["code"]) == (400, "no_proxy")
 
 
-def path_of(prefix: str, *proxies: dict[str, Any]) -> dict[str, Any]:
+def path_of(prefix: str, *proxies: dict[str, Any], hop_key: str = "") -> dict[str, Any]:
     body = json.dumps(REQUESTS | {"proxies": proxies}).encode()
-    return request_path(read(TapResponse, body, lenient=True), prefix)
+    return request_path(read(TapResponse, body, lenient=True), prefix, hop_key)
 
 
 def test_a_hop_follows_its_caller_whatever_the_clocks_say() -> None:
     hops = path_of("88", seen("ratings", "inbound", 9.0), seen("reviews", "outbound", 2.0))["hops"]
-    assert [(hop["proxy"]["workload"], hop["missing_before"], hop["missing_after"]) for hop in hops] == [
+    assert [(hop["proxy"], hop["missing_before"], hop["missing_after"]) for hop in hops] == [
         ("reviews", "", ""),
         ("ratings", "", ""),
     ]

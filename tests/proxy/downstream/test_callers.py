@@ -94,7 +94,9 @@ async def send_and_receive(connection, data):
 
 
 async def recorded_ids(workload):
-    return {record["id"] for record in await recorded_requests(workload.proxy.program.proxy.parts.data_plane, {})}
+    return {
+        record.id for record in (await recorded_requests(workload.proxy.program.proxy.parts.data_plane, {})).requests
+    }
 
 
 @pytest.mark.parametrize(

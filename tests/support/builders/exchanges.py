@@ -11,7 +11,9 @@ from meshd.errors import ResponseFlag
 from meshd.net.address import Address
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.protocol.messages.calls import CallKind, RecordedCalls
+from meshd.protocol.messages.recorder import RequestWithHeaders
 from meshd.protocol.snapshot.cluster import Cluster, Peer
+from meshd.protocol.snapshot.codec import read_json
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.route import Forward, Route, RouteMatch, WeightedCluster
 from meshd.request.exchange import ConnectionInfo, Exchange
@@ -131,11 +133,12 @@ def tell(observe: Observe | Reader | None, exchange: Exchange, now: float) -> No
         observe(exchange, now)
 
 
-def recorded(exchange: Exchange, now: float = 100.012) -> dict[str, Any]:
+def recorded(exchange: Exchange, now: float = 100.012, **changes: Any) -> RequestWithHeaders:
     """The record that ``meshd tap`` gets for an exchange."""
     recorder = Recorder(100_000, lambda: 0.0)
     tell(recorder.reader("v1"), exchange, now)
-    return json.loads(b"".join(render_records(recorder, RecordFilter(), now=now, wall=now)))["requests"][0]
+    (fields,) = json.loads(b"".join(render_records(recorder, RecordFilter(), now=now, wall=now)))["requests"]
+    return read_json(json.dumps(fields | changes).encode(), RequestWithHeaders)
 
 
 def request(

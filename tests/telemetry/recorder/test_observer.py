@@ -223,11 +223,67 @@ def test_filters(query: dict[str, str], found: list[int]) -> None:
 
 @pytest.mark.parametrize(
     "query",
-    [{"status": "good"}, {"since": "x"}, {"limit": "0"}, {"limit": str(MAX_RESPONSE_RECORDS + 1)}, {"host": "a"}],
+    [
+        {"status": "good"},
+        {"since": "x"},
+        {"limit": "0"},
+        {"limit": str(MAX_RESPONSE_RECORDS + 1)},
+        {"host": "a"},
+        {"exact": "1"},
+    ],
 )
 def test_a_filter_that_cannot_be_meant_is_named(query: dict[str, str]) -> None:
     with pytest.raises(ConfigError, match=next(iter(query))):
         RecordFilter.read(query, wall=0.0)
+
+
+def test_a_request_without_a_response_is_among_the_server_errors() -> None:
+    recorder, unanswered = remembering(100_000), finished()
+    unanswered.status = 0
+    for exchange in (unanswered, opaque(), finished()):
+        record(recorder, exchange)
+    found = {status: [row["number"] for row in shown(recorder, status=status)] for status in ("5xx", "503", "2xx")}
+    assert found == {"5xx": [1], "503": [], "2xx": [3]}
+
+
+@pytest.mark.parametrize("request_id", [b"1", "größe".encode(), b"a\xffb", b"id-eyJhbGciOiJub25lIn0.e30.x"])
+def test_a_request_is_found_by_the_id_that_is_shown(request_id: bytes) -> None:
+    recorder = remembering(100_000)
+    for other_id in (request_id, request_id + b" 2"):
+        exchange = finished()
+        exchange.request_id = other_id
+        record(recorder, exchange)
+    shown_id = str(shown(recorder)[-1]["id"])
+    assert [row["number"] for row in shown(recorder, id=shown_id)] == [2, 1]
+    assert [row["number"] for row in shown(recorder, id=shown_id, exact="true")] == [1]
+
+
+def gap_of(recorder: Recorder, **query: str) -> Any:
+    selection = RecordFilter.read({"limit": "1", **query}, wall=EPOCH)
+    return json.loads(b"".join(render_records(recorder, selection, now=0.0, wall=EPOCH)))["gap"]
+
+
+def test_a_period_has_a_gap_only_if_matching_records_may_be_missing() -> None:
+    recorder = remembering(10_000)
+    record(recorder, refused(), 100.5)
+    assert gap_of(recorder, since="-1") == {"until": EPOCH, "has_dropped": False}
+    assert gap_of(recorder, since=str(EPOCH + 1)) is None
+    for second in range(101, 121):
+        record(recorder, finished(), float(second))
+    oldest = min(entry.ended for entry in entries(recorder) if entry.status == 200)
+    assert gap_of(recorder, since="-1") == {"until": EPOCH + oldest - 1, "has_dropped": True}
+    assert gap_of(recorder, since=str(EPOCH + oldest)) is None
+    assert gap_of(recorder, since=str(EPOCH + 1), status="5xx") is None
+    for second in range(121, 141):
+        record(recorder, refused(), float(second))
+    assert gap_of(recorder, since=str(EPOCH + 125), status="5xx")["has_dropped"]
+
+
+@pytest.mark.slow
+def test_requests_outside_of_the_sample_are_a_gap() -> None:
+    load = Load()
+    load.come(40)
+    assert gap_of(load.recorder, since=str(EPOCH + 40 * BATCH - 10))["has_dropped"]
 
 
 def test_no_secret_is_shown() -> None:

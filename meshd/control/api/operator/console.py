@@ -26,7 +26,7 @@ from meshd.control.api.operator.handlers import (
     ordered_certificates,
     show_configuration,
 )
-from meshd.control.api.operator.request_views import recent_requests, request_path
+from meshd.control.api.operator.request_views import recent_requests, request_list, request_path
 from meshd.control.api.operator.roles import ANONYMOUS, Operator, Role
 from meshd.control.api.operator.scrapes import RELAY_PREFIX, MetricsRelay
 from meshd.control.api.requests import Caller, Handler, Refusal, Request, Response, uncached_response
@@ -49,7 +49,7 @@ from meshd.net.address import is_ip_literal
 from meshd.net.http.abc import ServerStream
 from meshd.net.http.headers import Headers
 from meshd.protocol.messages.proxy import read, write
-from meshd.protocol.messages.recorder import TapRequest, TapResponse
+from meshd.protocol.messages.recorder import TapRequest, TapResponse, write_for_any_release
 
 INDEX_PAGE = "index.html"
 PREFIX = "/console/"
@@ -288,20 +288,23 @@ class OperatorApi:
 
     async def _show_requests(self, stream: ServerStream) -> Response:
         """Respond as ``POST /v1/requests`` does, or with the list or the hops for a page of the console."""
-        view = _parse_query(stream.request.query.decode("ascii", "replace")).get("view")
+        parameters = _parse_query(stream.request.query.decode("ascii", "replace"))
+        view = parameters.get("view")
         if view is None:
             return await self._for_mesh(stream, self._api.request_watch.tap)
         caller = Caller(stream.connection.peer, bearer=bearer_credential(stream.request.headers))
         message = read(TapRequest, await read_body(stream, self._context.limits))
 
         async def tap(query: TapRequest) -> TapResponse:
-            request = Request(b"POST", "/v1/requests", stream.request.headers, write(query), caller)
+            request = Request(b"POST", "/v1/requests", stream.request.headers, write_for_any_release(query), caller)
             body = (await self._api.for_mesh(request, self._api.request_watch.tap)).body
             return read(TapResponse, body, limit=len(body))
 
         if view == "hops":
-            return uncached_response(json.dumps(request_path(await tap(message), message.id)).encode())
-        return uncached_response(write(await recent_requests(self._context, tap, message)))
+            page = request_path(await tap(message), message.id, parameters.get("hop", ""))
+        else:
+            page = request_list(await recent_requests(self._context, tap, message))
+        return uncached_response(json.dumps(page).encode())
 
     async def _handle_get(self, stream: ServerStream) -> Response:
         content_type = (b"content-type", b"text/plain; charset=utf-8")

@@ -107,6 +107,7 @@ def merge_taps(responses: Sequence[TapResponse], limit: int) -> TapResponse:
         sum(each.older for each in responses),
         len(requests) > limit or any(each.more for each in responses),
         _merge_not_recording(responses),
+        tuple({row.proxy: row for response in responses for row in response.incomplete}.values()),
     )
 
 

@@ -27,17 +27,20 @@ from meshd.protocol.messages.admin import PageResult
 from meshd.protocol.messages.proxy import RECALL_HEADER, TAP_HEADER, read, write
 from meshd.protocol.messages.recorder import (
     MAX_RECALL_RECORDS,
+    IncompleteRecords,
     NotRecording,
     ProxySearchResult,
     ProxyTapResult,
     RecallRequest,
     RecallResponse,
+    RecordedRequest,
     SearchResult,
-    TappedRequest,
     TapQuery,
     TapRequest,
     TapResponse,
     TapResult,
+    query_id,
+    write_for_any_release,
 )
 from meshd.protocol.snapshot.formats import FIRST_FORMAT
 from meshd.units import SECONDS
@@ -129,19 +132,21 @@ class RecordedRequestSearch:
             raise Refusal(
                 429, "busy", "another operator is searching for a request at the moment", retry_after=SEARCH_TIMEOUT
             )
+        prefix = query_id(message.id)
         # Requests may contain personal data, so the audit log records the access first.
-        self._context.audit.write("request_recalled", by=operator.name, request=message.id)
+        self._context.audit.write("request_recalled", by=operator.name, request=prefix)
         waiting = {node.key for node in self._context.nodes}
         queried = len(waiting)
         results: list[ProxySearchResult] = []
 
         def on_result(node: Node, result: SearchResult) -> None:
-            if result.requests and len(results) < MAX_RESPONSE_PROXIES:
+            requests = tuple(record for record in result.requests if record.has_id(message.id))
+            if requests and len(results) < MAX_RESPONSE_PROXIES:
                 name = (node.key.name, node.workload.namespace, node.workload.registration.kind)
-                results.append(ProxySearchResult(*name, result.requests[:MAX_RECALL_RECORDS]))
+                results.append(ProxySearchResult(*name, requests[:MAX_RECALL_RECORDS]))
 
         await self._queries.send(
-            waiting, lambda number: (RECALL_HEADER, f"{number} {message.id}".encode("ascii")), on_result
+            waiting, lambda number: (RECALL_HEADER, f"{number} {prefix}".rstrip().encode()), on_result
         )
         response = RecallResponse(tuple(results), queried, len(waiting), _not_recording(self._context.nodes))
         return uncached_response(write(response))
@@ -149,19 +154,25 @@ class RecordedRequestSearch:
 
 @attrs.define(eq=False)
 class _Watch:
-    limit: int
+    message: TapRequest
     # The newest requests, the oldest of them first. Each proxy sends its newest first, also when several ended at the
     # same time.
-    found: list[tuple[float, int, Node, TappedRequest]] = attrs.field(factory=list)
+    found: list[tuple[float, int, Node, RecordedRequest]] = attrs.field(factory=list)
     more: bool = False
+    incomplete: list[IncompleteRecords] = attrs.field(factory=list)
     _order: count[int] = attrs.field(factory=count)
 
     def receive(self, node: Node, report: TapResult) -> None:
         """Record the response of a proxy."""
-        self.more = self.more or report.more or len(self.found) + len(report.requests) > self.limit
-        for found_request in report.requests[: self.limit]:
+        limit = self.message.limit
+        if report.gap is not None:
+            self.incomplete.append(IncompleteRecords(node.full_name, report.gap))
+        # The proxy may have compared only the beginning of the ID.
+        requests = [record for record in report.requests if record.has_id(self.message.id, exact=self.message.exact)]
+        self.more = self.more or report.more or len(self.found) + len(requests) > limit
+        for found_request in requests[:limit]:
             each = (found_request.ended, -next(self._order), node, found_request)
-            if len(self.found) < self.limit:
+            if len(self.found) < limit:
                 heapq.heappush(self.found, each)
             else:
                 heapq.heappushpop(self.found, each)
@@ -205,20 +216,26 @@ class RecordedRequestWatch:
         nodes = self._select(message.proxies)
         self._audit(operator.name, message)
         waiting = {node.key for node in nodes if node.scope.reads >= FIRST_FORMAT}
-        queried, watch, started = len(waiting), _Watch(message.limit), trio.current_time()
+        queried, watch, started = len(waiting), _Watch(message), trio.current_time()
+        prefix = query_id(message.id)
+        exact = message.exact and prefix == message.id
 
         def header(number: int) -> Header:
             age = round(message.since + trio.current_time() - started, 3)
-            return TAP_HEADER, write(TapQuery(number, message.id, message.status, message.path, age, message.limit))
+            query = TapQuery(number, prefix, message.status, message.path, age, message.limit, exact)
+            return TAP_HEADER, write_for_any_release(query)
 
         await self._queries.send(waiting, header, watch.receive)
-        return uncached_response(
-            write(
-                TapResponse(
-                    watch.proxies, queried, len(waiting), len(nodes) - queried, watch.more, _not_recording(nodes)
-                )
-            )
+        response = TapResponse(
+            watch.proxies,
+            queried,
+            len(waiting),
+            len(nodes) - queried,
+            watch.more,
+            _not_recording(nodes),
+            tuple(watch.incomplete),
         )
+        return uncached_response(write(response))
 
     def _select(self, names: tuple[str, ...]) -> list[Node]:
         nodes = self._context.nodes.local_and_remote
@@ -244,7 +261,7 @@ class RecordedRequestWatch:
         """
         filters = {
             "proxies": " ".join(message.proxies),
-            "id": message.id,
+            "id": query_id(message.id),
             "status": message.status,
             "path": message.path,
         }
@@ -260,6 +277,6 @@ def _not_recording(nodes: Iterable[Node]) -> tuple[NotRecording, ...]:
     return tuple(NotRecording(node.full_name, node.recording_problem) for node in nodes if node.recording_problem)
 
 
-def _tap_result(node: Node, requests: Iterable[TappedRequest]) -> ProxyTapResult:
+def _tap_result(node: Node, requests: Iterable[RecordedRequest]) -> ProxyTapResult:
     workload = node.workload
     return ProxyTapResult(node.key.name, workload.name, workload.namespace, workload.registration.kind, tuple(requests))

@@ -13,10 +13,11 @@ from meshd.control.api.context import ApiContext
 from meshd.control.api.operator.merge import merge_taps
 from meshd.control.api.requests import Refusal
 from meshd.control.registry.status import named_nodes, workload_of
-from meshd.grouping import grouped
 from meshd.protocol.messages.graph import NOT_SENT
-from meshd.protocol.messages.recorder import MAX_TAP_REQUESTS, ProxyTapResult, TappedRequest, TapRequest, TapResponse
-from meshd.telemetry.calls.hops import Hop, HopNode, build_tree, has_failed
+from meshd.protocol.messages.recorder import MAX_TAP_REQUESTS, ProxyTapResult, RecordedRequest, TapRequest, TapResponse
+from meshd.telemetry.calls.facts import flag_meaning, hop_facts, request_line, status_text
+from meshd.telemetry.calls.hops import Hop, HopNode, build_tree, group_by_request, has_failed
+from meshd.telemetry.calls.summary import level_of, summarize_request
 
 MAX_LISTED_IDS: Final = 20
 
@@ -39,6 +40,9 @@ async def recent_requests(context: ApiContext, tap: Tap, message: TapRequest) ->
     if names:
         queries.append(attrs.evolve(message, proxies=names))
     everything, *own = await _tap_together(tap, queries)
+    if own and not message.status.startswith(("4", "5")):
+        # The successful requests that other proxies have dropped would not be in this list.
+        everything = attrs.evolve(everything, incomplete=own[0].incomplete)
     return with_failed_calls(own, everything, set().union(*hosts.values()), message.limit)
 
 
@@ -85,51 +89,120 @@ def with_failed_calls(
     return attrs.evolve(everything, proxies=merged.proxies, more=merged.more)
 
 
-def _is_failed_call(request: TappedRequest, hosts: Collection[str]) -> bool:
-    if request.direction == "inbound":
+def _is_failed_call(request: RecordedRequest, hosts: Collection[str]) -> bool:
+    if request.is_inbound:
         return False
     # The caller's proxy may have responded before it chose a cluster.
     names = (request.cluster.rpartition("|")[2], request.virtual_host.rpartition(":")[0])
-    return any(name in hosts for name in names) and has_failed(attrs.asdict(request, recurse=False))
+    return any(name in hosts for name in names) and has_failed(request)
 
 
-def request_path(response: TapResponse, prefix: str) -> dict[str, Any]:
-    """Return the hops of the request or trace whose ID begins with a text. If there are several, only their IDs."""
-    proxies = {_name(proxy): attrs.asdict(attrs.evolve(proxy, requests=())) for proxy in response.proxies}
-    by_id = grouped(
-        (each.id if each.id.startswith(prefix) else each.trace, Hop(_name(proxy), attrs.asdict(each)))
-        for proxy in response.proxies
-        for each in proxy.requests
-    )
-    ids = [prefix] if prefix in by_id else list(by_id)
-    nodes = _in_call_order(by_id[ids[0]]) if len(ids) == 1 else ()
+def request_list(response: TapResponse) -> dict[str, Any]:
+    """Return a row for each request, the newest first."""
+    hops = sorted(_hops(response), key=lambda hop: hop.record.ended, reverse=True)
     return {
-        "hops": [{"proxy": proxies[node.hop.proxy], "record": node.record, **_missing_hops(node)} for node in nodes],
-        "ids": ids[:MAX_LISTED_IDS],
-        "more": response.more or len(ids) > MAX_LISTED_IDS,
-        "asked": response.queried,
-        "silent": response.silent,
-        "older": response.older,
-        "not_recording": [attrs.asdict(each) for each in response.not_recording],
+        "rows": [_row(hop) for hop in hops],
+        "incomplete": [attrs.asdict(row) for row in response.incomplete],
+        **_missing_records(response),
     }
+
+
+def request_path(response: TapResponse, prefix: str, hop_key: str = "") -> dict[str, Any]:
+    """Return the summary and the hops of a request or trace. If several IDs have the prefix, only these IDs.
+
+    Args:
+        response: The records that a search for the prefix has found.
+        prefix: The beginning of an ID.
+        hop_key: The key of a row. It selects one request, because a client can use the same ID for several.
+    """
+    by_id = group_by_request(_hops(response), prefix)
+    ids = list(by_id)
+    found = by_id[ids[0]] if len(ids) == 1 else []
+    hops = _same_request(found, hop_key) if hop_key else found
+    page = {"ids": ids[:MAX_LISTED_IDS], "hops": [], "others": len(found) - len(hops), **_missing_records(response)}
+    if len(ids) > MAX_LISTED_IDS:
+        page["more"] = True
+    if hops:
+        summary = summarize_request(hops, is_cut=response.more)
+        page["summary"] = attrs.asdict(summary, filter=lambda field, _: field.name != "nodes")
+        page["hops"] = [
+            {**_row(node.hop), "facts": hop_facts(node.hop.proxy, node.record), **_missing_hops(node)}
+            for node in summary.nodes
+        ]
+    return page
+
+
+def _same_request(hops: Sequence[Hop], hop_key: str) -> list[Hop]:
+    """Return the hops of the request that has this hop."""
+    nodes = build_tree(hops)
+    chosen = next((node for node in nodes if _key(node.hop) == hop_key), None)
+    if chosen is None:
+        return []
+    *_, root = chosen.path_to_root()
+    roots = [node for node in nodes if node.parent is None and (node is root or _is_other_part(node, root))]
+    return [node.hop for part in roots for node in part.descendants()]
+
+
+def _is_other_part(node: HopNode, root: HopNode) -> bool:
+    """Whether two chains of calls belong to one request, with a missing record between them."""
+    is_repeated = node.hop.place == root.hop.place and node.is_inbound == root.is_inbound
+    return not is_repeated and node.record.started <= root.record.ended and root.record.started <= node.record.ended
+
+
+def _hops(response: TapResponse) -> Iterator[Hop]:
+    has_several_namespaces = len({proxy.namespace for proxy in response.proxies}) > 1
+    for proxy in response.proxies:
+        name = proxy.workload or proxy.name
+        if has_several_namespaces:
+            name = f"{proxy.namespace}/{name}"
+        for record in proxy.requests:
+            yield Hop(name, record, _name(proxy))
 
 
 def _name(proxy: ProxyTapResult) -> str:
     return f"{proxy.namespace}/{proxy.name}"
 
 
-def _in_call_order(hops: Collection[Hop]) -> Iterator[HopNode]:
-    """Each hop follows its caller, even if the clock of its machine is behind."""
-    nodes = build_tree(sorted(hops, key=lambda hop: (hop.started, hop.record["direction"] == "inbound")))
-    return (each for node in nodes if node.parent is None for each in node.descendants())
+def _key(hop: Hop) -> str:
+    return f"{hop.instance}/{hop.record.worker}/{hop.record.number}/{hop.record.direction}"
+
+
+def _row(hop: Hop) -> dict[str, Any]:
+    record = hop.record
+    status = status_text(record)
+    if record.grpc_status > 0:
+        status += f" gRPC {record.grpc_status}"
+    return {
+        "key": _key(hop),
+        "id": record.id,
+        "proxy": hop.proxy,
+        "direction": record.direction,
+        "request": request_line(hop.proxy, record),
+        "status": status,
+        "level": level_of(record),
+        "flags": {flag: flag_meaning(flag) for flag in record.flags},
+        "started": record.started,
+        "ended": record.ended,
+        "duration_ms": record.duration_ms,
+    }
+
+
+def _missing_records(response: TapResponse) -> dict[str, Any]:
+    return {
+        "more": response.more,
+        "asked": response.queried,
+        "silent": response.silent,
+        "older": response.older,
+        "not_recording": [attrs.asdict(row) for row in response.not_recording],
+    }
 
 
 def _missing_hops(node: HopNode) -> dict[str, str]:
     """Return the proxies before and after a hop that have no record of it."""
     record = node.record
-    was_sent = NOT_SENT.isdisjoint(record["flags"])
-    service = record["cluster"].rpartition("|")[2].partition(".")[0]
+    was_sent = NOT_SENT.isdisjoint(record.flags)
+    service = record.cluster.rpartition("|")[2].partition(".")[0]
     return {
-        "missing_before": (record["caller"] or record["principal"]) if node.lacks_sender else "",
-        "missing_after": f"{service} at {record['host']}" if node.lacks_receiver and was_sent else "",
+        "missing_before": (record.caller or record.principal) if node.lacks_sender else "",
+        "missing_after": f"{service} at {record.host}" if node.lacks_receiver and was_sent else "",
     }

@@ -1,23 +1,28 @@
-"""`meshd why` ends with the deepest failed hop, or else the slowest one."""
+"""The summary of a request: its level, and the deepest failed hop, or else the slowest one."""
 
 from __future__ import annotations
 
+from itertools import combinations
+
+import attrs
 import pytest
 
-from meshd.cli.tap.text import request_details, sort_hops
-from meshd.cli.why.conclusion import find_conclusions
-from meshd.telemetry.calls.hops import Hop, has_gap
+from meshd.cli.tap.text import request_details
+from meshd.errors import ResponseFlag
+from meshd.telemetry.calls.facts import FLAG_MEANINGS
+from meshd.telemetry.calls.hops import Hop
+from meshd.telemetry.calls.summary import Level, summarize_request
 from tests.support.builders.exchanges import finished, recorded
 
-RECORD = {**recorded(finished()), "detail": "via_upstream", "upstream_mtls": False, "service_time_ms": -1}
+RECORD = recorded(finished(), detail="via_upstream", upstream_mtls=False, mtls=False, service_time_ms=-1)
 
 
 def hop(workload: str, service: str, start: float, end: float, **fields) -> Hop:
     """Times are in milliseconds. A hop to another service is outbound."""
-    record = {**RECORD, "ended": 1000 + end / 1000, "duration_ms": end - start, "authority": service}
+    record = {"ended": 1000 + end / 1000, "duration_ms": end - start, "authority": service}
     record |= {"direction": "inbound" if workload == service else "outbound", "status": 200}
     record |= {"cluster": f"outbound|80||{service}", "host": f"{service}-1:80", "local": f"{workload}-1:80"}
-    return Hop(f"sidecar default/{workload}", record | fields)
+    return Hop(f"sidecar default/{workload}", attrs.evolve(RECORD, **record | fields))
 
 
 def call(caller: str, service: str, start: float, end: float, skew: float = 0, **fields) -> list[Hop]:
@@ -28,7 +33,7 @@ def call(caller: str, service: str, start: float, end: float, skew: float = 0, *
 
 
 def conclude(*hops: Hop) -> str:
-    return " ".join(f"{found.headline} {found.details}" for found in find_conclusions(sort_hops(hops)))
+    return " ".join(f"{found.headline} {found.details}" for found in summarize_request(hops).conclusions)
 
 
 @pytest.mark.parametrize("skew", [0, -5000, 5000])
@@ -39,8 +44,49 @@ def test_the_deepest_failure_also_with_different_clocks(skew: float) -> None:
 
 def test_a_path_has_a_gap_if_one_end_of_mutual_tls_has_no_record() -> None:
     sender, receiver = call("web", "orders", 0, 100, upstream_mtls=True, mtls=True)
-    assert [has_gap(hops) for hops in ([sender, receiver], [sender], [receiver])] == [False, True, True]
-    assert not has_gap([hop("pay", "api.example", 10, 50)])
+    levels = [summarize_request(hops).level for hops in ([sender, receiver], [sender], [receiver])]
+    assert levels == [Level.GOOD, Level.UNCERTAIN, Level.UNCERTAIN]
+    assert summarize_request([sender, receiver], is_cut=True).level is Level.UNCERTAIN
+    assert summarize_request([hop("pay", "api.example", 10, 50)]).level is Level.GOOD
+
+
+@pytest.mark.parametrize(
+    ("failure", "level"),
+    [
+        ({"status": 0, "flags": ["DC"]}, Level.BAD),
+        ({"status": 503}, Level.BAD),
+        ({"flags": ["UC"]}, Level.BAD),
+        ({"grpc_status": 14}, Level.BAD),
+        ({"method": "", "status": 0, "flags": ["UF"], "bytes_sent": 0}, Level.BAD),
+        ({"status": 403}, Level.FAIR),
+        ({"grpc_status": 5}, Level.FAIR),
+    ],
+    ids=str,
+)
+def test_a_failed_hop_is_never_under_a_good_summary(failure, level) -> None:
+    good = [*call("web", "orders", 0, 100), *call("orders", "stock", 10, 50)]
+    for failing in (*combinations(range(4), 1), *combinations(range(4), 2)):
+        hops = list(good)
+        for index in failing:
+            hops[index] = attrs.evolve(good[index], record=attrs.evolve(good[index].record, **failure))
+        summary = summarize_request(hops)
+        assert summary.level is (level if 0 in failing else Level.FAIR)
+        assert summary.result.endswith("but a later hop failed.") == (0 not in failing)
+        assert summary.conclusions[0].headline.startswith("Deepest failed hop")
+
+
+def test_a_stream_that_its_client_ends_has_not_failed() -> None:
+    assert summarize_request(call("web", "feed", 0, 100, grpc_status=2, flags=["DC"])).level is Level.GOOD
+
+
+def test_the_result_is_the_clients_even_if_the_servers_clock_is_behind() -> None:
+    assert summarize_request(call("web", "orders", 0, 100, skew=-5000)).result == "200 after 100 ms."
+
+
+def test_every_response_flag_is_explained() -> None:
+    assert set(FLAG_MEANINGS) == set(ResponseFlag)
+    lines = request_details(summarize_request([hop("web", "stock", 0, 5, status=0, flags=["DC"])]), 200)
+    assert "   flags     DC: the client disconnected, often after its own timeout" in lines
 
 
 def test_an_outside_server_that_refuses() -> None:
@@ -104,6 +150,6 @@ def test_a_service_that_calls_itself() -> None:
 
 def test_the_summary_and_the_output_end_with_it() -> None:
     hops = call("web", "stock", 0, 100, status=500)
-    _, summary, *_, last = "\n".join(request_details(hops, 200, None, find_conclusions(hops))).split("\n\n")
+    _, summary, *_, last = "\n".join(request_details(summarize_request(hops), 200)).split("\n\n")
     assert summary.splitlines()[-1] == last
     assert last.startswith("Deepest failed hop: 2, sidecar default/stock")
