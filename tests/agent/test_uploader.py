@@ -17,8 +17,11 @@ from meshd.control.api.operator.recorder import MAX_OPEN_WATCHES, SEARCH_TIMEOUT
 from meshd.control.api.operator.roles import Role
 from meshd.protocol.messages.proxy import MAX_MESSAGE_SIZE
 from meshd.protocol.messages.recorder import MAX_ID_LENGTH, MAX_RECALL_RECORDS, RecordedRequests
+from meshd.protocol.snapshot.codec import read_json
 from meshd.protocol.snapshot.route import DirectResponse
-from meshd.telemetry.recorder.json import entries
+from meshd.telemetry.recorder.json import RecordFilter, entries, render_records
+from meshd.telemetry.recorder.observer import Recorder
+from tests.support.builders.exchanges import finished, tell
 from tests.support.builders.snapshots import gateway, route
 from tests.support.mesh.control import LOCAL_SECRET, Launch, RunningControl
 from tests.support.mesh.control_client import REGISTRATION, Answer, Client, ask_operators, identity_of
@@ -41,10 +44,35 @@ async def test_what_a_proxy_remembers_reaches_who_asks(control: RunningControl, 
     assert (found["name"], found["namespace"], found["kind"]) == ("reviews-1", "default", "sidecar")
     (record,) = found["requests"]
     assert (record["status"], record["path"]) == (200, "/reviews/0?token=***")
+    assert record["listener"] == entry.connection.listener != ""
     assert b"hush" not in answer.body
     assert "request_recalled" in (control.state / "audit.log").read_text()
     await trio.sleep(2)
     assert (await ask(control, "another-one")).json["proxies"] == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("prefix", ["größe 注文 ", "注" * 300, "x" * 600], ids=["short", "long", "ascii"])
+async def test_any_id_is_found(control: RunningControl, launch: Launch, prefix: str) -> None:
+    recorder = Recorder(100_000, lambda: 0.0)
+    for suffix in ("1", "12"):
+        exchange = finished()
+        exchange.request_id = f"{prefix}{suffix}".encode()
+        tell(recorder.reader("v1"), exchange, 101.0)
+
+    async def find(query: Mapping[str, str]) -> RecordedRequests:
+        await trio.lowlevel.checkpoint()
+        page = render_records(recorder, RecordFilter.read(query, 102.0), now=102.0, wall=102.0)
+        return read_json(b"".join(page), RecordedRequests)
+
+    def ids(answer: Answer) -> list[str]:
+        return [record["id"].removeprefix(prefix) for record in answer.json["proxies"][0]["requests"]]
+
+    launch(control, callbacks={"find_requests": find})
+    await trio.sleep(10)
+    assert ids(await ask(control, f"{prefix}12")) == ["12"]
+    assert ids(await ask_for_latest(control, id=f"{prefix}1")) == ["12", "1"]
+    assert ids(await ask_for_latest(control, id=f"{prefix}1", exact=True)) == ["1"]
 
 
 @pytest.mark.slow

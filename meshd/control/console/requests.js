@@ -89,9 +89,9 @@ function listOf(answer) {
   const reasons = missingRecords(answer);
   const flags = [...new Set(rows.flatMap(flagTexts))].sort();
   return [
-    // A list that is cut does not reach the beginning of the period anyway.
-    more ? partial(`Only the latest requests are shown: at most ${MAX_ROWS}, from the last 50 that match at each proxy. Use the filters to see others.`) : incompletePeriod(answer),
-    flags.length > 0 && h("p.hint", { "data-key": "flags" }, `Response flags: ${flags.join("; ")}.`),
+    more && partial(`Only the latest requests are shown: at most ${MAX_ROWS}, from the last 50 that match at each proxy. Use the filters to see others.`),
+    incompletePeriod(answer),
+    flags.length > 0 && h("p.hint", { "data-key": "flags" }, `${flags.length > 1 ? "Flags" : "Flag"} ${flags.join("; ")}.`),
     rows.length
       ? table({ name: `Requests in the ${address.period().text}`, rows, key: (row) => row.key, columns: COLUMNS })
       : h("section.card", {}, h("p", {}, noRequests(answer))),
@@ -146,12 +146,13 @@ const explained = (text) => prose(format.readable(text));
 /** @param chosen The key of the hop whose row has led here. */
 function hopDetails({ summary, hops, more }, silent, chosen) {
   const hasGap = hops.some((hop) => hop.missing_before || hop.missing_after);
+  const isNew = (details) => Boolean(details) && !summary.decisions.some((text) => text.endsWith(details));
   const whole = { begin: Math.min(...hops.map((hop) => hop.started)), end: Math.max(...hops.map((hop) => hop.ended)) };
   return [
     heading(named(hops[0].request), h("span.code", {}, named(hops[0].id))),
     h(`section.card.finding.${summary.level}`, {},
       h("h2", {}, format.sentence(summary.result)),
-      summary.conclusions.map(({ headline, details }) => h("p", {}, h("strong", {}, explained(headline)), Boolean(details) && [" ", explained(format.sentence(details))])),
+      summary.conclusions.map(({ headline, details }) => h("p", {}, explained(headline), isNew(details) && [" ", explained(format.sentence(details))])),
       summary.decisions.map((text) => h("p", {}, explained(text)))),
     hasGap && silent.length > 0 && unknown("a part of the request's path is missing", silent),
     more && partial("This request has more hops than the proxies can return."),

@@ -155,6 +155,8 @@ class Recorder:
             for exchange in exchanges:
                 count += 1
                 failed = exchange.status >= 400 or exchange.flags or exchange.attempts > 1 or exchange.grpc_status > 0
+                if not exchange.status and exchange.request.method:
+                    failed = True
                 ring = successes
                 if failed and failures.budget > 0.0:
                     ring = failures
