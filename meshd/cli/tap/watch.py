@@ -265,7 +265,12 @@ async def tap_mesh(options: TapOptions, control: str, show: ShowRecord, notify: 
     """
     try:
         tap_request = TapRequest(
-            options.names, **options.filters, since=_clamp_seconds(options.since), limit=MAX_TAP_REQUESTS
+            options.names,
+            id=options.filters.get("id", ""),
+            status=options.filters.get("status", ""),
+            path=options.filters.get("path", ""),
+            since=_clamp_seconds(options.since),
+            limit=MAX_TAP_REQUESTS,
         )
     except ConfigError as error:
         raise StartError(str(error), exit_code=WRONG_USAGE) from error

@@ -82,3 +82,9 @@ def test_the_newest_of_all_come_first() -> None:
     merged = merge_recordings([page(7, d=4.0, a=1.0), page(0), page(2, c=3.0, b=2.0)], limit=3)
     assert merged["recorded"] == 9
     assert [(each["id"], each["worker"]) for each in merged["requests"]] == [("d", 1), ("c", 3), ("b", 3)]
+
+
+def test_a_period_is_incomplete_if_one_worker_has_dropped_records() -> None:
+    gaps = [None, {"until": 9.0, "has_dropped": False}, {"until": 5.0, "has_dropped": True}]
+    pages = [json.dumps({"recorded": 0, "gap": gap, "requests": []}).encode() for gap in gaps]
+    assert merge_recordings(pages, limit=1)["gap"] == gaps[2]
