@@ -17,7 +17,6 @@ import pytest
 import yaml
 
 from meshd.analysis.explain.decision import Verdict
-from meshd.analysis.explain.hops import decide
 from meshd.analysis.explain.request import Call, RequestOptions
 from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.documents.merge import EffectiveSourceSet, apply_source_set, combine_sources
@@ -32,7 +31,7 @@ from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Document, Path, format_path
 from meshd.protocol.snapshot.matches import Direction
-from tests.support.builders.compiled import GATEWAY
+from tests.support.builders.compiled import GATEWAY, decide
 from tests.support.builders.documents import LOADER, documents
 from tests.support.builders.resources import (
     app_service,

@@ -12,7 +12,7 @@ from meshd.analysis.describe.format import description_text
 from meshd.analysis.describe.subject import describe
 from meshd.analysis.explain.config import MeshConfiguration
 from meshd.analysis.explain.first_hop import DecidingProxy
-from meshd.analysis.explain.hops import decide_hop
+from meshd.analysis.explain.hops import decide_hops
 from meshd.analysis.explain.request import Call
 from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.model.mesh import Mesh
@@ -171,7 +171,7 @@ def test_explain_and_describe_know_the_rule(text, is_open):
     server = DecidingProxy(Direction.INBOUND, attrs.evolve(scope, has_upstream=False, app_ports=()), "web")
     call = attrs.evolve(Call.of("GET", "http://web:9080/"), address=HOST)
     remote, local = (
-        decide_hop(config, server, attrs.evolve(call, client=client)).decision for client in (CLIENT, HOST)
+        decide_hops(config, server, attrs.evolve(call, client=client))[0].decision for client in (CLIENT, HOST)
     )
     assert (bool(remote.cluster), bool(local.cluster)) == (is_open, True)
     assert ("only from its own machine" in remote.reason) is not is_open

@@ -7,7 +7,6 @@ from functools import partial
 import attrs
 import pytest
 
-from meshd.analysis.explain.hops import decide
 from meshd.analysis.explain.request import Call, RequestOptions
 from meshd.config.compiler.policies.callers import CallerCheck, unchecked_services, with_checks
 from meshd.config.compiler.policies.cross_service import cross_service_routes
@@ -33,7 +32,7 @@ from tests.support.builders.ambient import (
     waypoint,
     when,
 )
-from tests.support.builders.compiled import REVIEWS_SIDECAR, compile_for, compiled, is_refused
+from tests.support.builders.compiled import REVIEWS_SIDECAR, compile_for, compiled, decide, is_refused
 from tests.support.builders.documents import documents
 from tests.support.builders.resources import kubernetes_gateway, resource, workload_entry
 

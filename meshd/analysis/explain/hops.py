@@ -120,11 +120,6 @@ def decide_all(
     return tuple(_with_endpoints(snapshot, call, accepted, each, endpoints_known) for each in decisions)
 
 
-def decide(snapshot: Snapshot, mode: Direction, call: Call) -> Decision:
-    """The first of ``decide_all``."""
-    return decide_all(snapshot, mode, call)[0]
-
-
 def _decide_http(
     snapshot: Snapshot,
     call: Call,
@@ -209,8 +204,6 @@ class Hop:
     notes: tuple[str, ...] = ()
     snapshot: Snapshot | None = attrs.field(default=None, eq=False, repr=False)
     """The snapshot that has decided."""
-    siblings: tuple[Hop, ...] = attrs.field(default=(), eq=False, repr=False)
-    """The hops to all different workloads of the same destination."""
     unknown_next: Unknown | None = None
     """Why the call cannot be followed to its server."""
 
@@ -345,11 +338,6 @@ def decide_hops(config: MeshConfiguration, proxy: DecidingProxy, call: Call) -> 
     return tuple(_hop_of(config, proxy, scope, call, decision) for decision in decisions)
 
 
-def decide_hop(config: MeshConfiguration, proxy: DecidingProxy, call: Call) -> Hop:
-    """The first of ``decide_hops``."""
-    return decide_hops(config, proxy, call)[0]
-
-
 def _hop_of(
     config: MeshConfiguration, proxy: DecidingProxy, scope: ProxyAttributes, call: Call, decision: Decision
 ) -> Hop:
@@ -413,15 +401,6 @@ def trace_call(
             has_ended = len(hops) == 1
             (outcomes if has_ended else pending).append(Outcome((*earlier, *hops), way.percent * share))
     return tuple(outcomes)
-
-
-def trace_hops(config: MeshConfiguration, proxy: DecidingProxy, call: Call) -> tuple[Hop, ...]:
-    """The worst hops to the largest destination."""
-    outcomes = trace_call(config, proxy, call)
-    same = [each for each in outcomes if each.hops[0].decision == outcomes[0].hops[0].decision]
-    *earlier, last = min(same, key=_severity).hops
-    siblings = tuple(each.hops[-1] for each in same if len(each.hops) > 1 and each.hops[-1].view.mode is last.view.mode)
-    return (*earlier, attrs.evolve(last, siblings=siblings))
 
 
 def _without_rules(config: MeshConfiguration) -> MeshConfiguration:

@@ -315,8 +315,11 @@ def decide_http_request(
     refusal = _receive_request(exchange, call, router)
     head = exchange.request
     if refusal is not None:
-        step, reply = refusal
-        yield _with_reply(attrs.evolve(decision, is_grpc=exchange.grpc).with_steps([step]), Verdict.DENY, reply), head
+        step, response = refusal
+        yield (
+            _with_reply(attrs.evolve(decision, is_grpc=exchange.grpc).with_steps([step]), Verdict.DENY, response),
+            head,
+        )
         return
     walk = Walk(exchange, router)
     reply = walk.follow(plan_chain(accepted.http, build_dry_filters))

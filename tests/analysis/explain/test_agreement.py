@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from meshd.analysis.explain.config import MeshConfiguration
 from meshd.analysis.explain.decision import Verdict
-from meshd.analysis.explain.hops import Explanation, decide, explain
+from meshd.analysis.explain.hops import Explanation, explain
 from meshd.analysis.explain.request import Call, ExplainRequest
 from meshd.errors import ProtocolError
 from meshd.net.http.headers import RequestHead
@@ -25,6 +25,7 @@ from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import RouteTable
 from meshd.proxy.http.router import RouteEntry, Router
 from meshd.testing import Answer, Mesh
+from tests.support.builders.compiled import decide
 from tests.support.builders.random_mesh import RANDOM_RULES_BASE, RandomRules
 from tests.support.builders.resources import manifest
 from tests.support.builders.routes import REQUESTS, tables

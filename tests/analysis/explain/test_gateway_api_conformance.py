@@ -8,7 +8,6 @@ from typing import Any
 import pytest
 
 from meshd.analysis.explain.decision import Decision
-from meshd.analysis.explain.hops import decide
 from meshd.analysis.explain.request import Call, RequestOptions
 from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.kinds.gateway_api.gateway import Gateway
@@ -16,6 +15,7 @@ from meshd.config.model.gateway_api.listeners import ROUTE_KINDS_BY_PROTOCOL
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.protocol.snapshot.matches import Direction
+from tests.support.builders.compiled import decide
 from tests.support.builders.corpus import corpus_cases, expectations
 from tests.support.builders.documents import documents
 from tests.support.builders.gateway_api import (

@@ -5,10 +5,10 @@ from __future__ import annotations
 import attrs
 
 from meshd.analysis.explain.decision import Verdict
-from meshd.analysis.explain.hops import decide
 from meshd.analysis.explain.request import Call, RequestOptions
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.route import DirectResponse
+from tests.support.builders.compiled import decide
 from tests.support.builders.snapshots import HTTPS_LISTENER, assemble, route, table
 
 

@@ -8,7 +8,6 @@ from typing import Any
 import pytest
 
 from meshd.analysis.explain.decision import Decision, Verdict
-from meshd.analysis.explain.hops import decide
 from meshd.analysis.explain.request import Call, Protocol, RequestOptions
 from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.model.mesh import Mesh
@@ -17,6 +16,7 @@ from meshd.config.yaml.document import Document
 from meshd.config.yaml.loader import Loader
 from meshd.protocol.snapshot.matches import Direction
 from tests.support.builders.analysis import DEFAULT_ADDRESS, PROXY_ADDRESS
+from tests.support.builders.compiled import decide
 from tests.support.builders.corpus import corpus_cases, expectations
 
 

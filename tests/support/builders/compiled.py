@@ -6,8 +6,8 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Any, TypeVar
 
-from meshd.analysis.explain.decision import Verdict
-from meshd.analysis.explain.hops import decide
+from meshd.analysis.explain.decision import Decision, Verdict
+from meshd.analysis.explain.hops import decide_all
 from meshd.analysis.explain.request import Call
 from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.policies.extensions import compile_extensions
@@ -161,8 +161,13 @@ def compile_for(proxy: ProxyAttributes, text: str, others: tuple[Any, ...]) -> S
 
 
 def is_refused(snapshot: Snapshot, direction: Direction, call: Call) -> bool:
-    return decide(snapshot, direction, call).verdict is not Verdict.ALLOW
+    return all(decision.verdict is not Verdict.ALLOW for decision in decide_all(snapshot, direction, call))
 
 
 def compiled_halves(mesh, scope, flow):
     return [each and each.snapshot for each in compile_halves(mesh, scope, flow)]
+
+
+def decide(snapshot: Snapshot, direction: Direction, call: Call) -> Decision:
+    """A proxy's decision for the largest share of the calls."""
+    return decide_all(snapshot, direction, call)[0]
