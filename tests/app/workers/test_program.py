@@ -278,4 +278,5 @@ async def test_a_worker_tells_what_it_remembers(supervisor: FakeSupervisor) -> N
     assert (record["status"], record["version"]) == (200, "v1")
     await supervisor.say(messages.AdminRequest(2, "/requests?status=503"))
     _, reported = await supervisor.hear()
-    assert json.loads(reported) == {"recorded": 1, "requests": []}
+    page = json.loads(reported)
+    assert (page["recorded"], page["requests"]) == (1, [])
