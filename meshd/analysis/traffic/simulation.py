@@ -175,8 +175,9 @@ class CallConfiguration:
 
     def _is_local_only(self, hop: Hop) -> bool:
         server = hop.view.scope
-        is_inbound = hop.view.mode is Direction.INBOUND
-        return is_inbound and self.config.mtls_mode(server.namespace, server.labels, hop.call.port).local_only
+        if hop.view.mode is not Direction.INBOUND:
+            return False
+        return bool(self.config.mtls_mode(server.namespace, server.labels, hop.call.port).local_only)
 
     @cached_property
     def _gateway_weights(self) -> Mapping[str, _Weights]:
