@@ -184,10 +184,11 @@ class RouteFinder:
 
 
 @attrs.frozen
-class CalledPort:
-    """The state of a request in a dry run, if the Service of a gateway has translated its port."""
+class ListenerFacts:
+    """The state of a request in a dry run: what a proxy reads from its listener."""
 
-    number: int
+    called_port: int
+    has_policies: bool
 
 
 @attrs.frozen
@@ -500,7 +501,8 @@ class Exchange:
 
     def has_policies(self) -> bool:
         """Whether the listener has filters, which have checked the normalized path."""
-        return True
+        facts = self.get_state(ListenerFacts)
+        return facts is None or facts.has_policies
 
     def request_trailers(self) -> Headers | None:
         """The trailers of the request, after ``hold_body`` has returned the whole body."""
@@ -512,8 +514,8 @@ class Exchange:
 
     def called_port(self) -> int:
         """The port that the client has called. The Service of a gateway can translate it to another one."""
-        port = self.get_state(CalledPort)
-        return self.connection.destination_port if port is None else port.number
+        facts = self.get_state(ListenerFacts)
+        return self.connection.destination_port if facts is None else facts.called_port
 
     def tls_info(self) -> TlsInfo | None:
         """The TLS handshake with the client; None without TLS."""

@@ -63,10 +63,10 @@ from meshd.proxy.downstream.plaintext import PlaintextClients
 from meshd.proxy.http.headers import ForwardingHeaders
 from meshd.proxy.http.router import CompiledVirtualHost, RouteEntry, Target, misdirected_reply
 from meshd.request.exchange import (
-    CalledPort,
     ConnectionInfo,
     Denial,
     Exchange,
+    ListenerFacts,
     Reply,
     namespace_of,
 )
@@ -362,8 +362,8 @@ def _receive_request(exchange: Exchange, call: Call, router: _Router) -> tuple[S
     except ProtocolError as error:
         return _refusal_at("request", error)
     exchange.downstream_peer = call.caller
-    if accepted.listener.server_ports:
-        exchange.set_state(CalledPort(accepted.listener.server_ports[0]))
+    called_port = next(iter(accepted.listener.server_ports), info.destination_port)
+    exchange.set_state(ListenerFacts(called_port, has_policies=bool(accepted.http.filters)))
     *_, path_error = _forwarding_headers(call, accepted).prepare(exchange, normalizer(accepted.http.path_normalization))
     if path_error is not None and needs_http():
         return _refusal_at("path", path_error)
@@ -393,6 +393,8 @@ def _parse_head(call: Call, accepted: AcceptedConnection) -> RequestHead:
     head.raw = raw
     if call.protocol is Protocol.HTTP2:
         head.version = "HTTP/2"
+        # The parser of HTTP/1.1 drops an upgrade to HTTP/2. That of HTTP/2 leaves it to the proxy to refuse it.
+        head.upgrade = head.upgrade or dict(call.headers).get("upgrade", "").encode()
     return head
 
 

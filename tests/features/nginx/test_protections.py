@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 import trio
 
-from meshd.analysis.explain.request import Call
+from meshd.analysis.explain.hops import decide_all
+from meshd.analysis.explain.request import Call, RequestOptions
 from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.model.mesh import Mesh
 from meshd.features.nginx.filters.client import MAX_ADDRESSES
@@ -393,7 +394,12 @@ async def test_only_an_acme_challenge_needs_no_certificate(nursery, autojump_clo
     assert [await proxy.status(each) for each in ("/", challenge)] == [400, 200]
 
 
-def test_an_explanation_has_no_certificate_to_check():
+def test_an_explanation_refuses_a_client_without_a_certificate():
     protected = ingress({"auth-tls-secret": "default/site", "ssl-redirect": "false"}, tls=TLS)
     snapshot = compile_for(GATEWAY, SETTING + certificate("site", "a.test") + protected, SERVICES)
-    assert not is_refused(snapshot, Direction.GATEWAY, Call.of("GET", "http://a.test/"))
+    assert is_refused(snapshot, Direction.GATEWAY, Call.of("GET", "http://a.test/"))
+    with_certificate = Call.of("GET", "https://a.test/", RequestOptions(tls="mtls"))
+    [decision] = decide_all(snapshot, Direction.GATEWAY, with_certificate)
+    assert [step.because for step in decision.steps if step.is_uncertain] == [
+        "the gateway checks the client certificate"
+    ]

@@ -204,14 +204,20 @@ class Block:
         status, body = (404, b"Not Found") if reads else (405, b"Method Not Allowed")
         return Reply(status, body, detail="direct_response", reason=reason)
 
-    async def get_content(self, request: NginxRequest, next: Next) -> Response | Reply:
-        """The response of the backend."""
-        location, exchange = self.location, request.exchange
+    def check_content(self, request: NginxRequest) -> Reply | None:
+        """Why no backend gets a request that has passed all checks."""
         if not self.has_backend:
             return self.missing_file(request)
         if not request.uri.startswith(b"/") and request.is_internal:
-            reason = f"a rewrite of {location.resource} has created a path without a / at its beginning"
+            reason = f"a rewrite of {self.location.resource} has created a path without a / at its beginning"
             return Reply(400, b"Bad Request", detail="invalid_path", reason=reason)
+        return None
+
+    async def get_content(self, request: NginxRequest, next: Next) -> Response | Reply:
+        """The response of the backend."""
+        exchange = request.exchange
+        if reply := self.check_content(request):
+            return reply
         forward = partial(self._forward, request, next)
         return await (self._body_limiter(exchange, forward) if self._body_limiter else forward(exchange))
 

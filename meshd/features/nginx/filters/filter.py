@@ -317,33 +317,38 @@ class LocationFilter:
 
     def _explain(self, exchange: Exchange, record: Recorder) -> Reply | None:
         request = self._begin(exchange)
-        # An explanation has no certificate to check.
-        block, outcome = self._enter(request, None)
+        # An explanation knows whether the client has a certificate, but not its content.
+        has_certificate = exchange.connection.mtls
+        block, outcome = self._enter(request, None if has_certificate else self._certificate)
         location, reply = block.location, outcome.reply
         may_log_in = location.satisfy_any and block.logins
         if reply is None and not (outcome.reroutes or may_log_in) and block.address_decision(request) == DENY:
             reply = block.address_refusal(request)
-        if reply is None and not (outcome.reroutes or block.has_backend):
-            reply = block.missing_file(request)
+        if reply is None and outcome.is_deferred:
+            outcome = block.run_script(request)
+            reply = outcome.reply
+        if reply is None and not outcome.reroutes:
+            reply = block.check_content(request)
         checks = {
-            "the gateway checks the client certificate": self._certificate,
             f"the request body may have at most {location.max_body} bytes": location.max_body,
             "each client has a limit": location.rates or location.max_running,
             f"the path becomes {request.target.decode(errors='replace')}": request.target != request.request_uri,
         }
         uncertain_checks = {
+            "the gateway checks the client certificate": self._certificate and has_certificate,
             "the client needs a password": location.passwords,
             f"the gateway calls {location.auth.cluster if location.auth else ''} (auth-url)": location.auth,
             "the gateway selects the route again: explain the new path to see its result": outcome.reroutes,
         }
         if reply is not None and self._error_page(block, reply, outcome):
             reply.reason += "; an error_page then replaces this response"
+            uncertain_checks[reply.reason] = True
         for reason in (
             [reply.reason] if reply else [text for text, check in (checks | uncertain_checks).items() if check]
         ):
             record(filter_step("ingress-nginx", reason, location.resource, is_uncertain=reason in uncertain_checks))
         if reply is None:
-            self._block.edit_request(request)
+            block.edit_request(request)
         return reply
 
 
