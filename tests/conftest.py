@@ -212,6 +212,9 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_call() -> Iterator[None]:
     BROKEN_PROMISES.clear()
+    # Only tests with a proxy load this module, which imports much of meshd.
+    if agreement := sys.modules.get("tests.support.agreement"):
+        agreement.WATCHED.clear()
     try:
         yield
     except pytest.skip.Exception as skip:
@@ -221,6 +224,8 @@ def pytest_runtest_call() -> Iterator[None]:
             cause = cause.exceptions[0]
         raise cause if isinstance(cause, pytest.skip.Exception) else skip from None
     assert not BROKEN_PROMISES
+    if agreement and (problems := agreement.disagreements()):
+        pytest.fail("\n".join(("the dry run disagrees with the proxy:", *problems[:5])), pytrace=False)
 
 
 def pytest_collection_finish() -> None:

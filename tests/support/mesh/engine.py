@@ -24,6 +24,7 @@ from meshd.proxy.limits import Memory, ProxyLimits
 from meshd.telemetry.logs.writer import LogWriter
 from meshd.telemetry.metrics.process import count_bugs
 from meshd.telemetry.metrics.prometheus import Registry
+from tests.support.agreement import WatchedExchanges
 from tests.support.builders.snapshots import A
 from tests.support.fakes.backends import Answer, Behaviour, FakeClient, FakeUpstream, RawUpstream
 from tests.support.fakes.connections import receive_until_closed
@@ -105,6 +106,7 @@ class RunningProxy:
             ),
             monitor,
         )
+        self.engine.deps.backlog.running = WatchedExchanges()
         self.client = FakeClient(network, nursery)
 
     @classmethod
