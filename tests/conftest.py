@@ -224,8 +224,8 @@ def pytest_runtest_call() -> Iterator[None]:
             cause = cause.exceptions[0]
         raise cause if isinstance(cause, pytest.skip.Exception) else skip from None
     assert not BROKEN_PROMISES
-    if agreement and (problems := agreement.disagreements()):
-        pytest.fail("\n".join(("the dry run disagrees with the proxy:", *problems[:5])), pytrace=False)
+    if agreement:
+        agreement.check_agreement()
 
 
 def pytest_collection_finish() -> None:

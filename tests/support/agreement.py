@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from operator import attrgetter
 
 import attrs
+import pytest
 
 from meshd.analysis.explain.decision import Decision, Verdict
 from meshd.analysis.explain.hops import decide_all
@@ -42,6 +43,8 @@ _DETAILS_OF_OTHER_INPUTS = (
     "jwt_authn_access_denied{Jwt_verification",
     "jwt_authn_access_denied{Jwt_is_expired",
     "jwt_authn_access_denied{Jwt_not_yet",
+    # The users of a password, which are a secret.
+    "basic_auth_unavailable",
     # The body.
     "request_payload_too_large",
 )
@@ -228,6 +231,9 @@ def disagreement(question: Question, result: Result) -> str:
     return "\n  ".join(lines)
 
 
-def disagreements() -> list[str]:
-    """Those of the requests in ``WATCHED``."""
-    return [problem for question, result in WATCHED if (problem := disagreement(question, result))]
+def check_agreement() -> None:
+    """Compare the requests in ``WATCHED``, and release them."""
+    problems = [problem for question, result in WATCHED if (problem := disagreement(question, result))]
+    WATCHED.clear()
+    if problems:
+        pytest.fail("\n".join(("the dry run disagrees with the proxy:", *problems[:5])), pytrace=False)

@@ -18,6 +18,7 @@ from meshd.protocol.snapshot.cluster import Discovery, OutlierDetection
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import RetryPolicy
 from meshd.telemetry.recorder.observer import Recorder
+from tests.support.agreement import check_agreement
 from tests.support.builders.snapshots import cluster, endpoint, forward, gateway, route
 from tests.support.fakes.backends import FakeClient, FakeUpstream, answer, hang, pieces, reset
 from tests.support.mesh.engine import RunningProxy
@@ -144,6 +145,8 @@ def tasks() -> int:
 
 def objects() -> Counter[str]:
     """What a proxy has in memory, by type, but for metrics: there is one for every way in which requests may end."""
+    # The requests that wait for this comparison keep their snapshots.
+    check_agreement()
     gc.collect()
     # `__module__` is not a string in some types of extension modules.
     kinds = [kind for kind in map(type, gc.get_objects()) if str(kind.__module__).startswith(("meshd.", "trio."))]
