@@ -139,7 +139,9 @@ class Hop:
             yield trace
         elif not isinstance(walk.entry, Reply):
             for target in walk.entry.targets:
-                head, branch = exchange.request.copy(), trace.copy()
+                head, branch = exchange.request, trace
+                if walk.entry.only is None:
+                    head, branch = head.copy(), trace.copy()
                 target.edit_request(exchange, head)
                 branch.note_url(head, walk.entry.route.origin.resource)
                 branch.cluster = target.cluster
@@ -196,6 +198,7 @@ class Site:
     first: Hop
     sidecars: Mapping[str, Hop]
     """By cluster."""
+    _followed: dict[Sample, list[Trace]] = attrs.field(factory=dict, init=False)
 
     @property
     def effects(self) -> list[Effect]:
@@ -215,11 +218,13 @@ class Site:
 
     def follow(self, sample: Sample) -> list[Trace]:
         """The request at each service that gets it."""
+        if sample in self._followed:
+            return self._followed[sample]
         traces: list[Trace] = []
         for trace in self.first.forward(Trace([sample.path], self.host), sample.match):
             sidecar = None if trace.is_answered else self.sidecars.get(trace.cluster)
             traces += [trace] if sidecar is None else sidecar.forward(trace, sample.match)
-        return [trace for trace in traces if not trace.is_answered]
+        return self._followed.setdefault(sample, [trace for trace in traces if not trace.is_answered])
 
     def traces(self, effects: Iterable[Effect]) -> list[Trace]:
         """The requests for the paths that some effects name, and those that may end at the same pages."""
