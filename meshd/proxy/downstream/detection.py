@@ -10,7 +10,7 @@ Every setting that this module does not know counts as one that needs HTTP.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import attrs
 
@@ -23,9 +23,11 @@ from meshd.protocol.snapshot.matches import Direction, RouteMatch
 from meshd.protocol.snapshot.names import ALLOW_ANY, BLOCK_ALL, HTTP1_OFFER, TCP_OFFER, without_rollout
 from meshd.protocol.snapshot.route import Forward, Route
 from meshd.protocol.snapshot.tracing import Tracing
-from meshd.proxy.config import CompiledFilterChain, CompiledSnapshot
 from meshd.proxy.http.router import RouteEntry, Selector
 from meshd.request.exchange import ConnectionInfo, Reply
+
+if TYPE_CHECKING:
+    from meshd.proxy.config import CompiledFilterChain, CompiledSnapshot
 
 UPGRADE_REFUSED: Final = Reply(
     403,
