@@ -22,6 +22,8 @@ from meshd.protocol.snapshot.filters import (
     Source,
     TokenRules,
 )
+from meshd.protocol.snapshot.matches import MatchKind, StringMatch
+from meshd.protocol.snapshot.rules import Operation
 from meshd.request.exchange import NamedFilter, Reply
 from tests.support.builders.exchanges import exchange
 
@@ -78,6 +80,9 @@ async def test_an_invalid_token_alone_ends_no_request():
 @pytest.mark.parametrize(("specification", "expected"), [(SCOPED, REFUSAL), (LISTS, None)])
 async def test_only_scopes_also_check_the_rewritten_url(specification, expected):
     check = NonCallableMock(request=lambda copy: REFUSAL if copy.request.target == b"/admin" else None)
+    if specification is SCOPED:
+        rule = AuthorizationRule(operations=(Operation(paths=(StringMatch(MatchKind.EXACT, "/admin"),)),))
+        check = scoped_filter(attrs.evolve(SCOPED, rule=rule), check)
     rewritten = exchange(target="/admin").request
     assert await find_refusal(exchange(), [AccessFilter(specification, check)], (), rewritten) is expected
 

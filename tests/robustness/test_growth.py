@@ -120,7 +120,8 @@ def test_no_line_runs_for_each_pair_of_resources(question: str, shape: str, tmp_
 def test_the_first_question_about_one_resource_does_little_for_the_others(question: str, tmp_path: Path) -> None:
     few, many = (lines_of(question, "one-file", size, tmp_path).total() for size in (3, 13))
     # Some indexes have each service. To compile or to analyze it would take over 5,000 lines.
-    assert (many - few) / 10 < 2000
+    # An explanation reads the indexes for the sidecar of each version.
+    assert (many - few) / 10 < (2500 if question == "explanation" else 2000)
 
 
 def test_a_new_site_checks_no_policies_of_other_namespaces(tmp_path: Path) -> None:
