@@ -112,7 +112,7 @@ def _open_nodes(startup: Startup, state: OpenState, services: ServiceMemory) -> 
     node_file.load()
     state.required.load(services.load)
     silent.load()
-    startup.add_jobs(nodes.run, silent.run, node_file.run, node_file.watch_lagging, services.run)
+    startup.add_jobs(nodes.run, nodes.watch_pauses, silent.run, node_file.run, node_file.watch_lagging, services.run)
     return nodes
 
 

@@ -47,9 +47,8 @@ def check_nodes(nodes: NodesResponse, now: float, *, complete: bool = True, chan
     expected = [each for each in nodes.absent if each.expected]
     has_all = complete and not (expected or nodes.incomplete)
     if expected:
-        text = (
-            f"the control plane has just started, and is waiting for {format_count(len(expected), 'proxy', 'proxies')}"
-        )
+        awaited = format_count(len(expected), "proxy", "proxies")
+        text = f"the control plane has just started or resumed, and is waiting for {awaited}"
         yield as_unknown(Line(PROXIES, OK, text, hint=RETRY_HINT, check=Check.PROXIES.value))
     if (rows := _known_rows(nodes)) or has_all:
         stuck = {f"{each.name}.{each.namespace}" for each in nodes.stuck}

@@ -42,6 +42,7 @@ from meshd.disk import files
 from meshd.errors import MeshdError
 from meshd.net.backoff import Backoff
 from meshd.net.shares import is_share_used
+from meshd.net.timers import next_tick
 from meshd.protocol.messages.health import RESTART_PERIOD, Line
 from meshd.protocol.messages.proxy import START_PERIOD, AbsentNode, NodeStatus, PollStatus, Registration
 from meshd.protocol.messages.reports import FailedLinks
@@ -67,6 +68,9 @@ RETURN_PERIOD = Backoff().maximum + 2 * SECONDS
 handshake."""
 LAG_CHECK_INTERVAL = 5 * SECONDS
 """The time between two searches for proxies that may miss changes."""
+PAUSE_CHECK_INTERVAL = 4 * SECONDS
+MIN_PAUSE = 2 * SECONDS
+"""If a check is this late, the process has not run. No proxy gives up its connection during a shorter pause."""
 MIN_LAG = 0.5 * SECONDS
 """Every proxy is behind for a moment after a change. That is no reason to write the file."""
 RECENTLY_GONE = 60.0
@@ -143,6 +147,8 @@ class Nodes:
         self.is_from_backup = False
         """Whether the restored proxies may have left long ago. Those that do not return are then not missed."""
         self._returns_end = -math.inf
+        self._pause_check_due = math.inf
+        self._resumed_at = -math.inf
         self.started = wall_clock()
         self.has_stored_registrations = False
         """Whether the previous process has left its registrations."""
@@ -323,6 +329,31 @@ class Nodes:
         """Begin the time in which the running proxies find this process."""
         self._returns_end = trio.current_time() + RETURN_PERIOD
 
+    async def watch_pauses(self) -> None:
+        """Notice when this process has not run, as after SIGSTOP or in a paused VM, until cancelled."""
+        while True:
+            self._pause_check_due = next_tick(PAUSE_CHECK_INTERVAL)
+            await trio.sleep_until(self._pause_check_due)
+            self._discount_pause()
+
+    def _discount_pause(self) -> None:
+        """No proxy can send a request during a pause, so that time does not count against it.
+
+        After a pause, any task may run first. So those that judge proxies call this too.
+        """
+        now = trio.current_time()
+        if now < self._pause_check_due + MIN_PAUSE:
+            return
+        pause = now - self._pause_check_due + PAUSE_CHECK_INTERVAL
+        self._pause_check_due, self._resumed_at = math.inf, now
+        for node in self._nodes.values():
+            node.deadline = min(node.deadline + pause, now + self.limits.ttl)
+
+    def has_just_resumed(self) -> bool:
+        """Whether running proxies and node agents may not have reconnected since a pause of this process."""
+        self._discount_pause()
+        return trio.current_time() < self._resumed_at + RESTART_PERIOD
+
     @property
     def may_lack_proxies(self) -> bool:
         """Whether proxies may run that have not registered since the start, and that are not in the file."""
@@ -495,6 +526,7 @@ class Nodes:
 
     def poll_interrupted(self, node: Node) -> None:
         """A waiting poll was interrupted by the client. The proxy must return soon, or it is removed."""
+        self._discount_pause()
         node.lost_at = self._wall_clock()
         self.interruptions += 1
         deadline = trio.current_time() + self.limits.grace
@@ -547,6 +579,7 @@ class Nodes:
 
     def absent(self) -> tuple[AbsentNode, ...]:
         """Return the registered proxies that are not connected now."""
+        has_resumed = self.has_just_resumed()
         now, ttl = trio.current_time(), self.limits.ttl
         reasons = ((node, absence_reason(node, now, ttl)) for node in self.members())
         return tuple(
@@ -554,7 +587,7 @@ class Nodes:
                 *node.row_key,
                 reason,
                 # A restored registration has the deadline that it got at the start.
-                expected=not node.last_seen and now < node.deadline - ttl + RESTART_PERIOD,
+                expected=has_resumed or (not node.last_seen and now < node.deadline - ttl + RESTART_PERIOD),
             )
             for node, reason in reasons
             if reason
@@ -619,6 +652,7 @@ class Nodes:
             self._on_scope_gone(node.scope)
 
     def _expire(self, now: float) -> None:
+        self._discount_pause()
         self.silent.expire()
         silent = [node for node in self._nodes.values() if node.deadline <= now]
         for node in silent:

@@ -336,12 +336,12 @@ def sync_status(status: PollStatus, version: str) -> str:
     return "SYNCED" if status.applied == version else "STALE"
 
 
-def absent_agents(rows: Iterable[NodeStatus], now: float) -> Iterator[AbsentNode]:
-    """Yield the node agents that are not connected. ``now``: seconds since the epoch."""
+def absent_agents(rows: Iterable[NodeStatus], now: float, *, expected: bool = False) -> Iterator[AbsentNode]:
+    """Yield the node agents that are not connected. ``now``: seconds since the epoch. ``expected``: see the result."""
     for each in rows:
         if abs(now - each.last_seen) > AGENT_TIMEOUT:
             reason = f"it has not sent a request since {utc_text(each.last_seen)}"
-            yield AbsentNode(each.name, each.namespace, each.service_account, reason)
+            yield AbsentNode(each.name, each.namespace, each.service_account, reason, expected)
 
 
 def workload_of(node: Node) -> GraphNode:

@@ -449,7 +449,7 @@ class AbsentNode(NamedNode):
     reason: str
     """What the control plane knows about it, as text."""
     expected: bool = False
-    """Whether this is normal, because the control plane has just started."""
+    """Whether this is normal, because the control plane has just started, or has resumed after a pause."""
 
 
 START_PERIOD = 30.0

@@ -12,6 +12,7 @@ from trio.testing import MockClock
 from meshd.config.documents.source import SourceSet
 from meshd.config.model.discovery.workloads import LAST_CHOICE
 from meshd.config.model.proxy import ProxyAttributes
+from meshd.control.health.proxies import check_nodes
 from meshd.control.registry.proxies import NodeFile, NodeLimits, Nodes, ProxySource, TooManyNodes
 from meshd.control.registry.silent import SilentNodes
 from meshd.control.registry.status import (
@@ -25,9 +26,11 @@ from meshd.control.registry.status import (
 )
 from meshd.control.sources.sidecars.sites import PublishedSites
 from meshd.control.sources.sidecars.workloads import Workload
-from meshd.protocol.messages.proxy import ContainerPort, NodeStatus, PollStatus, Registration
+from meshd.protocol.messages.proxy import ContainerPort, NodesResponse, NodeStatus, PollStatus, Registration
 from tests.support.builders.control_parts import make_nodes
 from tests.support.builders.workloads import DOMAIN, V1, V2, node_key, register
+
+ABSENT = ("silent", "not connected")
 
 
 def wall() -> float:
@@ -290,6 +293,36 @@ async def test_a_proxy_that_ends_between_two_polls_is_not_connected(
     register(nodes, "a")
     assert await absent_after(9) == ()
     assert await absent_after(2) == (reason,)
+
+
+@pytest.mark.parametrize("seconds", [20, 600])
+@pytest.mark.parametrize("is_check_first", [True, False])
+async def test_a_pause_of_the_control_plane_does_not_count_against_proxies(
+    nodes: Nodes, nursery: trio.Nursery, autojump_clock: MockClock, seconds: int, *, is_check_first: bool
+) -> None:
+    def problems() -> list[tuple[str, bool]]:
+        response = NodesResponse(nodes.rows(lambda _: ""), silent=nodes.silent.rows, absent=nodes.absent())
+        lines = check_nodes(response, wall())
+        return [(line.text, bool(line.unknown)) for line in lines if line.unknown or line.text.endswith(ABSENT)]
+
+    for job in (nodes.run, nodes.watch_pauses):
+        nursery.start_soon(job)
+    running, stopped = register(nodes, "running"), register(nodes, "stopped")
+    await trio.sleep(5)
+    autojump_clock.jump(seconds)
+    if not is_check_first:
+        await trio.sleep(0.1)
+    for node in (running, stopped):
+        nodes.poll_interrupted(node)
+    waiting = "the control plane has just started or resumed, and is waiting for 2 proxies"
+    assert problems() == [(waiting, True)]
+    await trio.sleep(7)
+    assert problems() == [(waiting, True)]
+    nodes.report(running, PollStatus(applied=V1))
+    await trio.sleep(10)
+    assert problems() == [("1 of 2 proxies is silent", False)]
+    nodes.poll_interrupted(running)
+    assert ("1 of 2 proxies is not connected", False) in problems()
 
 
 def test_node_agents_without_requests_are_not_connected() -> None:

@@ -233,7 +233,7 @@ class OperatorApiHandlers:
             ejection_counts(nodes, trio.current_time()),
             nodes.silent.rows,
             tuple(self._cluster_nodes()),
-            (*nodes.absent(), *absent_agents(agents, self._context.wall_clock())),
+            (*nodes.absent(), *absent_agents(agents, context.wall_clock(), expected=nodes.has_just_resumed())),
             certificates[:MAX_LISTED_CERTIFICATES],
             more_certificates=len(certificates[MAX_LISTED_CERTIFICATES:]),
             unserved=unserved.descriptions,
