@@ -111,7 +111,14 @@ async def main(proxies: int) -> None:
     inventory = inventory_of(nodes, calls, clock)
     activity, downtimes = activity_of(nodes, calls, inventory, clock), DowntimeWatch(inventory, calls, clock)
     incidents = IncidentWatch(
-        calls, RouteReports(), activity, clock, downtimes, long_polls=lambda _: (), scopes=ChangeScopes()
+        calls,
+        RouteReports(),
+        activity,
+        clock,
+        downtimes,
+        long_polls=lambda _: (),
+        scopes=ChangeScopes(),
+        mesh=lambda: None,
     )
     recorded = RecordedCallsApi(None, clock, lambda: None, ComparedNames, evaluate=None)  # type: ignore[arg-type]
     api = ServiceGraphApi(calls, nodes, polling, clock, None, recorded, activity, tuple)

@@ -107,7 +107,7 @@ def open_watchers(
         on_change=scopes.add,
     )
     incidents = IncidentWatch(
-        graph, calls.route_reports, activity, clock, downtimes, long_polls=calls.long_polls, scopes=scopes
+        graph, calls.route_reports, activity, clock, downtimes, long_polls=calls.long_polls, scopes=scopes, mesh=mesh
     )
     log = IncidentLog(incidents.entries)
     startup.add_jobs(calls.run, guards.run, guards.follow_history, incidents.run, log.run)

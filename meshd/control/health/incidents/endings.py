@@ -27,6 +27,8 @@ class Ending(enum.Enum):
     RECOVERED = "this has ended"
     STOPPED = "then its calls stopped"
     """The service or its caller has left the mesh."""
+    UNUSED = "no route leads to this host any more"
+    """The host has no service or instance, as when it was mistyped."""
     NOT_RECOVERED = "it has not recovered, but has not got worse for an hour"
 
 
@@ -73,6 +75,8 @@ def ending_of(history: History, symptom: Symptom, cause: str) -> Ending | None:
         return Ending.RECOVERED
     quiet_time = history.end - symptom.last_bad
     if is_idle(history, symptom):
+        if history.is_unused(cause):
+            return Ending.UNUSED
         has_left = history.is_stopped(cause) or _have_callers_left(history, symptom)
         return Ending.STOPPED if has_left and quiet_time >= MAX_QUIET_TIME else None
     needed = max(history.span, min(2 * symptom.longest_pause, MAX_QUIET_TIME))

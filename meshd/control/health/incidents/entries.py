@@ -88,5 +88,5 @@ def _entry_of(incident: Incident) -> Entry:
         change_hint=f"`meshd history {facts.change}` shows the change" if facts.change else "",
         reaches_application=facts.reaches_application,
         is_outage=incident.is_outage,
-        is_unconfirmed=ending in (Ending.STOPPED, Ending.NOT_RECOVERED),
+        is_unconfirmed=ending not in (None, Ending.RECOVERED),
     )

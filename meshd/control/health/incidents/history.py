@@ -247,6 +247,8 @@ class History:
     """Returns the paths that the owner of a service has declared as long polls."""
     concerns: Callable[[float, Collection[str]], bool] = lambda _time, _names: True
     """Returns whether the change of the configuration at a time can affect some hosts or workloads."""
+    is_configured: Callable[[str], bool] = lambda _host: True
+    """Returns whether a host is that of a service, or the destination of a route."""
     _long_polls: dict[str, frozenset[str]] = attrs.field(factory=dict, init=False)
     _timelines: dict[tuple[Subject, Part], Timeline] = attrs.field(factory=dict, init=False)
     _by_sources: dict[tuple[TrafficHistory, ...], Timeline] = attrs.field(factory=dict, init=False)
@@ -280,6 +282,11 @@ class History:
         """Whether a service had instances, and all of them have left the mesh."""
         instances = self.instances.get(service, ())
         return bool(instances) and not any(instance.is_registered for instance in instances)
+
+    def is_unused(self, service: str) -> bool:
+        """Whether no call can be sent to a host of the mesh. An outside host needs no configuration for that."""
+        is_name_only = self.node(service).kind == "service" and not self.instances.get(service)
+        return is_name_only and not self.is_configured(service)
 
     def serving_since(self, instance: Instance) -> float:
         """Return when an instance has begun to serve after its last start; 0 if it has had no calls."""

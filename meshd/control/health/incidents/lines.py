@@ -31,7 +31,8 @@ def _lines(entries: Sequence[Entry], limit: int, adjective: str) -> Iterator[Lin
         names = first_names(dict.fromkeys(entry.name for entry in others), 10)
         text = f"{format_count(len(others), f'more {adjective}incident')}: {names}"
         is_unconfirmed = any(entry.is_unconfirmed for entry in others)
-        yield Line(INCIDENTS, _state(others), text, check=Check.REQUESTS.value, unobserved=is_unconfirmed)
+        line = Line(INCIDENTS, _state(others), text, check=Check.REQUESTS.value, unobserved=is_unconfirmed)
+        yield attrs.evolve(line, services=tuple(dict.fromkeys(entry.service for entry in others)))
 
 
 def _state(entries: Sequence[Entry]) -> str:

@@ -9,6 +9,10 @@ from typing import Final
 import attrs
 import trio
 
+from meshd.config.kinds.networking.virtual_service import VirtualService
+from meshd.config.model.mesh import Mesh
+from meshd.config.model.resource import NamedResource
+from meshd.config.model.routing.rules import destination_hosts
 from meshd.control.graph.activity import ServiceActivity
 from meshd.control.graph.builder import SLOT, CallReports, Report, build_graph_edges, service_of
 from meshd.control.graph.routes import RouteReports
@@ -44,6 +48,7 @@ class IncidentWatch:
     _long_polls: Callable[[str], Iterable[str]] = attrs.field(kw_only=True)
     """Returns the paths that a service declares."""
     _scopes: ChangeScopes = attrs.field(kw_only=True)
+    _mesh: Callable[[], Mesh | None] = attrs.field(kw_only=True)
     _screening: Screening = attrs.field(factory=Screening, init=False)
     _assessment: Assessment = attrs.field(factory=Assessment, init=False)
     _shown: Sequence[Incident] = attrs.field(default=(), init=False)
@@ -52,6 +57,9 @@ class IncidentWatch:
     _generation: int = attrs.field(default=0, init=False)
     _searched_at: dict[str, float] = attrs.field(factory=dict, init=False)
     _sweeps_left: int = attrs.field(default=0, init=False)
+    _rules: Sequence[NamedResource[VirtualService]] = attrs.field(default=(), init=False)
+    _routed: frozenset[str] = attrs.field(default=frozenset(), init=False)
+    """The destinations of these rules."""
     _reported: trio.Event = attrs.field(factory=trio.Event, init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -145,4 +153,14 @@ class IncidentWatch:
             streams=cache(self._routes.streams),
             declared_polls=self._long_polls,
             concerns=self._scopes.concerns,
+            is_configured=self._is_configured,
         )
+
+    def _is_configured(self, host: str) -> bool:
+        mesh = self._mesh()
+        if mesh is None or host in mesh.by_host:
+            return True
+        if mesh.virtual_services is not self._rules:
+            self._rules = mesh.virtual_services
+            self._routed = frozenset(each for rule in self._rules for each in destination_hosts(rule))
+        return host in self._routed

@@ -62,6 +62,7 @@ class Cluster:
             self.downtimes,
             long_polls=tuple,
             scopes=ChangeScopes(),
+            mesh=lambda: None,
         )
         self.changes = []
 

@@ -80,6 +80,7 @@ class Shop:
             DowntimeWatch(self.inventory, self.reports, self.clock),
             long_polls=self.long_polls.__getitem__,
             scopes=self.scopes,
+            mesh=lambda: None,
         )
         self.proxies = []
         self.faults = defaultdict(list)

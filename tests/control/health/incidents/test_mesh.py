@@ -139,6 +139,21 @@ async def test_an_instance_that_gets_no_request_is_not_named(mesh: Mesh, open_sh
     assert "meshd rollback" in line["mend"]
 
 
+@pytest.mark.parametrize("is_repaired", [True, False])
+async def test_the_incident_of_a_mistyped_host_ends_with_its_route(mesh: Mesh, open_shop, is_repaired):
+    shop = await open_shop(mesh)
+    for name in ("stock", "web"):
+        await mesh.service(name)
+    await shop.apply(route("stock", TO_STOCK.replace("stock", "stokc")), force=True)
+    await send(mesh, 35)
+    if is_repaired:
+        await shop.apply(route("stock", TO_STOCK))
+    await mesh.sleep(45)
+    (line,) = await incidents(mesh)
+    assert line["text"].startswith("stokc: ")
+    assert (line["state"] == "ok") == line["text"].endswith("no route leads to this host any more") == is_repaired
+
+
 async def call_briefly(mesh):
     with trio.move_on_after(2):
         await mesh.call("web", "GET http://stock/items")
