@@ -72,6 +72,8 @@ class GraphQuery:
     """Whether the figures of services are wanted. With ``routes``, the response has only those of that service."""
     caller: str = ""
     """With both: the service whose calls the last hour has; "" for all callers."""
+    exact: bool = False
+    """Whether ``routes`` may be an outside host, although it is also the short name of a service."""
 
     @classmethod
     def read(cls, query: str) -> GraphQuery:
@@ -86,7 +88,7 @@ class GraphQuery:
         seconds = parameters.get("seconds", "60")
         if re.fullmatch(r"[0-9]{1,4}(\.[0-9]{1,6})?", seconds) is None or not 1 <= float(seconds) <= MAX_WINDOW:
             raise ConfigError(f"seconds: expected a number from 1 to {MAX_WINDOW}, found {seconds[:80]!r}")
-        for name in ("history", "services"):
+        for name in ("history", "services", "exact"):
             if (value := parameters.get(name, "0")) not in ("0", "1"):
                 raise ConfigError(f"{name}: expected 0 or 1, found {value[:80]!r}")
         return cls(
@@ -95,6 +97,7 @@ class GraphQuery:
             routes=parameters.get("routes", ""),
             services=parameters.get("services") == "1",
             caller=parameters.get("caller", ""),
+            exact=parameters.get("exact") == "1" or bool(parameters.get("caller")),
         )
 
 
@@ -110,7 +113,8 @@ def _matches(name: str, nodes: Collection[GraphNode]) -> list[str]:
     if any(service_of(node) == name for node in nodes):
         return [name]
     by_host = {node.service for node in nodes if node.service.startswith(f"{name}.")}
-    return sorted(by_host or {service_of(node) for node in nodes if name in (node.id, node.name)})
+    named = (node for node in nodes if name in (node.id, node.name, f"{node.name}.{node.namespace}"))
+    return sorted(by_host or set(map(service_of, named)))
 
 
 async def _checkpoint(number: int) -> None:
@@ -191,8 +195,7 @@ class ServiceGraphApi:
         )
         members = {}
         if graph_query.routes:
-            # The page of a call names its target exactly, which may be an outside host.
-            is_exact = graph_query.caller and graph_query.routes in map(service_of, nodes.values())
+            is_exact = graph_query.exact and graph_query.routes in map(service_of, nodes.values())
             matches = [graph_query.routes] if is_exact else matching_services(graph_query.routes, nodes.values())
             members["matches"] = json.dumps(matches).encode()
             graph_query = attrs.evolve(graph_query, routes=matches[0] if len(matches) == 1 else graph_query.routes)
@@ -269,7 +272,7 @@ class ServiceGraphApi:
         """Return the members of the response for ``routes``."""
         target = graph_query.routes
         return {
-            "routes": write(self._route_table(target, edges, self._activity.window(min(graph_query.seconds, MINUTE)))),
+            "routes": write(self._route_table(target, edges, self._activity.window(graph_query.seconds))),
             "instances": await _write_list(self._activity.rows_of(target, graph_query.seconds)),
             "events": await _write_list(self._activity.events(target)),
         }

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Iterable, Mapping
+from heapq import nlargest
 from typing import Final
 
 import attrs
@@ -41,9 +42,11 @@ from meshd.protocol.messages.calls import ANY_PATH, CallKind, RecordedCalls
 from meshd.protocol.messages.graph import DURATION_BUCKETS, LOST, upper_bound
 
 MAX_ROWS: Final = 25
-"""The number of routes with their own row. The others share one."""
+"""The number of the busiest routes, which have their own rows."""
+MAX_WORST_ROWS: Final = 5
+"""The same for the slowest routes, and for those with most errors. All others share one row."""
 RETENTION: Final = SLOT * SLOTS
-"""Seconds after the last call of a route. One that has worked stays for an hour while there is room."""
+"""Seconds after the last call of a route. One that has worked or failed stays for an hour while there is room."""
 _MIN_ROUTES_TO_MERGE: Final = 3
 """With fewer routes for each service, merging them frees too little."""
 _MIN_COVERAGE: Final = 0.9
@@ -84,7 +87,7 @@ class RouteTable:
     """``routes`` in the response to ``GET /v1/graph?routes=HOST``."""
 
     rows: tuple[RouteTraffic, ...]
-    """The busiest routes."""
+    """The busiest, the slowest and the most failing routes."""
     other: RouteTraffic | None = None
     """All other routes together."""
     undelivered: RouteTraffic | None = None
@@ -103,16 +106,16 @@ class _RouteCounters:
     """The number since ``first``."""
     history: TrafficHistory = attrs.Factory(TrafficHistory)
     has_streams: bool = False
+    has_failed: bool = False
 
     def rate(self, now: float) -> float:
         return self.requests / (max(0.0, now - self.first) + SLOT)
 
     def absorb(self, other: _RouteCounters) -> None:
         self.last = max(self.last, other.last)
-        # Nothing reads the minutes of merged routes.
-        slots = other.history.slots
-        for number in slots:
-            self.history.slots.add(slots.of(number), number * SLOT, number * SLOT)
+        for own, added in ((self.history.slots, other.history.slots), (self.history.minutes, other.history.minutes)):
+            for number in added:
+                own.add(added.of(number), number * own.length, number * own.length)
 
 
 class RouteReports:
@@ -137,7 +140,7 @@ class RouteReports:
         if now >= self._due:
             self._expire(now)
         kind, end = calls.kind, min(calls.last, now)
-        if end <= now - RETENTION:
+        if end <= now - HOUR:
             return
         counters = _counters_of(calls)
         found = self._find(kind.gateway or kind.service, _route_of(kind), now) if counters else None
@@ -145,6 +148,7 @@ class RouteReports:
             found.requests += calls.count
             found.last = max(found.last, end)
             found.has_streams |= calls.has_streams or kind.status == _SWITCHING_PROTOCOLS
+            found.has_failed |= ERRORS in counters or GIVEN_UP in counters
             found.history.add(counters, end - min(max(0.0, calls.last - calls.first), HOUR), end)
 
     def add_hanging(self, report: Report) -> None:
@@ -168,12 +172,8 @@ class RouteReports:
         return {route for route, counters in self._targets.get(target, {}).items() if counters.has_streams}
 
     def within(self, target: str, window: Window) -> dict[Route, Counters]:
-        """Return the traffic of each route of a service's host or a gateway's ID, in the slots of a window."""
-        routes: dict[Route, Counters] = {}
-        for route, counters in self._targets.get(target, {}).items():
-            for number in window.slots:
-                add_counters(routes.setdefault(route, {}), counters.history.slots.of(number))
-        return routes
+        """Return the traffic of each route of a service's host or a gateway's ID, within a window."""
+        return {route: counters.history.within(window) for route, counters in self._targets.get(target, {}).items()}
 
     def histories(self, target: str) -> dict[Route, TrafficHistory]:
         """Return the named routes of a service's host or a gateway's ID, the busiest first."""
@@ -210,16 +210,22 @@ class RouteReports:
     def _expire(self, now: float) -> None:
         self._due = now + RETENTION / 4
         has_room = self._size < self._limits.routes // 2
-
-        def is_kept(counters: _RouteCounters) -> bool:
-            return counters.last > now - (HOUR if counters.history.has_good_calls and has_room else RETENTION)
-
-        recent = (
-            (target, {route: each for route, each in routes.items() if is_kept(each)})
-            for target, routes in self._targets.items()
-        )
+        oldest = now - (HOUR if has_room else RETENTION)
+        recent = ((target, _recent_routes(routes, oldest, now)) for target, routes in self._targets.items())
         self._targets = {target: routes for target, routes in recent if routes}
         self._size = sum(map(len, self._targets.values()))
+
+
+def _recent_routes(routes: Mapping[Route, _RouteCounters], oldest: float, now: float) -> dict[Route, _RouteCounters]:
+    """Return the routes with calls after ``oldest``. The paths of a scanner are merged, so that they displace none."""
+    kept = {route: counters for route, counters in routes.items() if counters.last > oldest}
+    for route in kept.keys() - {OTHER}:
+        counters = kept[route]
+        if counters.last <= now - RETENTION and not (counters.history.has_good_calls or counters.has_failed):
+            del kept[route]
+            if route != CONNECTIONS:
+                kept.setdefault(OTHER, _RouteCounters(now)).absorb(counters)
+    return kept
 
 
 def _route_of(kind: CallKind) -> Route:
@@ -282,15 +288,19 @@ def route_table(
     """Return the rows for the traffic of some seconds, the busiest first. ``total``: the same requests in the graph."""
     used = (route for route, counters in routes.items() if route not in (OTHER, CONNECTIONS) and counters.get(REQUESTS))
     ordered = sorted(used, key=lambda route: (-routes[route][REQUESTS], route))
+    # Among equal routes the busiest are chosen, which have a row anyway.
+    slowest = nlargest(MAX_WORST_ROWS, ordered, key=lambda route: _quantile_range(routes[route], 0.99))
+    failing = nlargest(MAX_WORST_ROWS, ordered, key=lambda route: routes[route].get(ERRORS, 0))
+    named = {*ordered[:MAX_ROWS], *slowest, *failing}
     other: Counters = {}
-    for route in (OTHER, *ordered[MAX_ROWS:]):
+    for route in {OTHER, *ordered} - named:
         add_counters(other, routes.get(route, {}))
     shown = dict(undelivered)
     for route in routes.keys() - {CONNECTIONS}:
         add_counters(shown, routes[route])
     coverage = _coverage(shown, total or {}, REQUESTS)
     return RouteTable(
-        tuple(_traffic(route, routes[route], seconds) for route in ordered[:MAX_ROWS]),
+        tuple(_traffic(route, routes[route], seconds) for route in ordered if route in named),
         _traffic(OTHER, other, seconds) if other.get(REQUESTS) else None,
         _traffic(OTHER, undelivered, seconds) if undelivered.get(REQUESTS) else None,
         coverage,

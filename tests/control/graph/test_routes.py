@@ -8,7 +8,7 @@ from typing import Any
 import attrs
 import pytest
 
-from meshd.control.graph.builder import GraphLimits, Window
+from meshd.control.graph.builder import GraphLimits, Window, complete_window
 from meshd.control.graph.routes import MAX_ROWS, RETENTION, RouteReports, RouteTable, route_table
 from meshd.protocol.messages.calls import CallKind, RecordedCalls
 from meshd.protocol.messages.graph import upper_bound
@@ -92,6 +92,26 @@ def test_further_routes_share_a_row() -> None:
     assert (len(table.rows), table.rows[0].path) == (MAX_ROWS, "/reviews/*")
     assert table.other is not None
     assert sum(row.rate for row in (*table.rows, table.other)) == 311
+
+
+def test_the_slowest_and_the_failing_routes_have_rows() -> None:
+    busy = (calls(path=f"/users/name{number}") for number in range(2 * MAX_ROWS))
+    table = table_of(*busy, calls(1, bits=12, path="/slow"), calls(1, status=500, path="/failing"))
+    assert [row.path for row in table.rows[MAX_ROWS:]] == ["/failing", "/slow"]
+
+
+def test_the_routes_of_a_past_incident_stay_for_an_hour() -> None:
+    reports, later = RouteReports(), 1800
+    for each in (calls(bits=12, path="/slow"), calls(status=500, path="/failing"), calls(status=404, path="/scan")):
+        reports.add(each, NOW)
+    reports.add(calls(600, ago=-later), NOW + later)
+    hour = complete_window(NOW + later + 10, 3600, 7, 0)
+    table = route_table(reports.within(HOST, hour), {}, 60)
+    assert {row.path: row.p99_range_ms[1] for row in table.rows} == {"/reviews/*": 8, "/slow": 4096, "/failing": 8}
+    assert table.other is not None
+    assert table.other.rate == 1, "the paths of a scanner share a row"
+    reports.add(calls(ago=-3700), NOW + 3700)
+    assert len(reports) == 1
 
 
 def test_random_paths_do_not_hide_a_busy_route() -> None:
@@ -184,6 +204,32 @@ async def test_routes_add_up_to_the_totals_with_retries_limits_and_faults(mesh: 
     }
     assert counted(undelivered) == (1, 1, 0)
     assert counted(*rows, undelivered) == counted(*({"refused": 0, **edge} for edge in graph["edges"]))
+
+
+@pytest.mark.slow
+async def test_routes_follow_the_period(mesh: Mesh) -> None:
+    await mesh.service("reviews")
+    await mesh.service("page")
+    await mesh.call("page", "GET", "http://reviews:9080/earlier")
+    await mesh.sleep(300)
+    await mesh.call("page", "GET", "http://reviews:9080/later")
+    for seconds, paths in ((60, ["/later"]), (600, ["/earlier", "/later"])):
+        routes = (await graph_with_routes(mesh, f"{HOST}&seconds={seconds}"))["routes"]
+        assert [row["path"] for row in routes["rows"]] == paths
+
+
+@pytest.mark.slow
+async def test_a_name_means_what_its_link_names(mesh: Mesh) -> None:
+    await mesh.service("reviews", b"rows", port=5432, protocol="tcp")
+    await mesh.service("page")
+    await mesh.gateway()
+    await mesh.call("page", "GET", "http://reviews/")
+    for name, meant in (
+        ("reviews", HOST),
+        ("reviews&exact=1", "reviews"),
+        ("istio-ingressgateway.istio-system", "istio-system/istio-ingressgateway"),
+    ):
+        assert (await graph_with_routes(mesh, f"{name}&seconds=600"))["matches"] == [meant]
 
 
 @pytest.mark.slow
