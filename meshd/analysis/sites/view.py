@@ -10,6 +10,7 @@ from meshd.analysis.sites.listing import ListedSite, listed_sites, listen_ports_
 from meshd.analysis.sites.stored import ROUTING_KINDS, StoredSites
 from meshd.certs.local.trust import LOCAL_ISSUER
 from meshd.config.documents.publish import INGRESS_SELECTOR, Site
+from meshd.config.model.discovery.services import Service
 from meshd.protocol.messages.health import ERROR, WARNING
 from meshd.protocol.messages.operator import InstanceSummary, ObjectRow
 from meshd.protocol.messages.proxy import CertificateStatus, NodesResponse, NodeStatus
@@ -27,8 +28,19 @@ def sites_view(
     orders: Iterable[Mapping[str, str]],
     now: float,
     summaries: Iterable[InstanceSummary] = (),
+    *,
+    services: Mapping[str, Sequence[Service]] | None = None,
 ) -> dict[str, Any]:
-    """Return the response. ``orders``: the rows of ``meshd cert list``. ``summaries``: those of services."""
+    """Return the response.
+
+    Args:
+        resources: Those of ``KINDS``.
+        nodes: The proxies.
+        orders: The rows of ``meshd cert list``.
+        now: Seconds since the epoch.
+        summaries: Those of the instances of services.
+        services: The services of the mesh by host; None while the control plane has no configuration.
+    """
     stored = StoredSites(resources)
     local_hosts = {order["host"] for order in orders if order.get("issuer") == LOCAL_ISSUER}
     listen_ports, gateways = listen_ports_of(nodes), _ingress_gateways(nodes)
@@ -39,8 +51,12 @@ def sites_view(
         host = destination.host if destination is not None else ""
         problems = [
             *_gateway_problems(site, gateways, listen_ports, nodes),
-            *_route_problems(listed, down.get(host, "")),
+            *_route_problems(listed),
+            *_service_problems(listed, services, down.get(host, "")),
         ]
+        if services is not None and host not in services:
+            # It has no page to which the row could link.
+            host = ""
         problems.sort(key=lambda problem: problem["state"] != ERROR)
         served = _served_certificate(site, nodes.certificates)
         sites.append({**row, "service_host": host, "served": served, "problems": problems})
@@ -79,13 +95,26 @@ def _port_problem(gateway: NodeStatus, port: int) -> str:
     return next((problem for number, problem in _LISTENER_PROBLEM.findall(gateway.reason) if int(number) == port), "")
 
 
-def _route_problems(listed: ListedSite, service_problem: str) -> Iterator[dict[str, str]]:
+def _route_problems(listed: ListedSite) -> Iterator[dict[str, str]]:
     if listed.is_held:
         yield _problem(WARNING, "its latest change is held back", "`meshd check` shows why")
     if listed.destination is None and listed.row["source"] == "label":
         yield _problem(ERROR, "no running container has a valid label for it", "`meshd check` shows why")
-    if service_problem:
-        yield _problem(ERROR, f"{listed.row['service']}: {service_problem}", "the page of the service shows why")
+
+
+def _service_problems(
+    listed: ListedSite, services: Mapping[str, Sequence[Service]] | None, instance_problem: str
+) -> Iterator[dict[str, str]]:
+    destination, name = listed.destination, listed.row["service"]
+    if destination is None:
+        return
+    ports = {port.number for each in (services or {}).get(destination.host, ()) for port in each.ports}
+    if services is not None and destination.host not in services:
+        yield _problem(ERROR, f"{name}: the mesh has no such service", "start it, or publish another service here")
+    elif ports and destination.port not in (0, *ports):
+        yield _problem(ERROR, f"{name}: the service does not have this port", "publish it again with one of its ports")
+    elif instance_problem:
+        yield _problem(ERROR, f"{name}: {instance_problem}", "the page of the service shows why")
 
 
 def _served_certificate(site: Site, statuses: Iterable[CertificateStatus]) -> dict[str, Any] | None:

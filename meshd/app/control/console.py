@@ -8,6 +8,7 @@ from functools import partial
 
 from meshd.analysis.analyzers.registry import CODES
 from meshd.analysis.sites.view import KINDS, sites_view
+from meshd.config.model.mesh import Mesh
 from meshd.control.api.context import ApiContext, ExplanationSource, ListNodes
 from meshd.control.api.requests import Refusal
 from meshd.control.api.server import ControlApi
@@ -51,7 +52,10 @@ async def list_sites(context: ApiContext, api: ControlApi, _: Query) -> bytes:
     inventory = context.inventory
     hosts = {*inventory.gone(), *(host for each in inventory.all() if each.is_present for host in each.services)}
     summaries = [summarize(host, inventory.of(host)) for host in hosts]
-    build_view = partial(sites_view, resources, nodes, context.ordered.all_rows(), context.wall_clock(), summaries)
+    mesh = context.publisher.mesh
+    services = mesh.by_host if isinstance(mesh, Mesh) else None
+    orders, now = context.ordered.all_rows(), context.wall_clock()
+    build_view = partial(sites_view, resources, nodes, orders, now, summaries, services=services)
     return json.dumps(await changes.changer.deps.work(build_view)).encode()
 
 

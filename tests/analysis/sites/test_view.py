@@ -7,11 +7,14 @@ import pytest
 
 from meshd.analysis.sites.view import sites_view
 from meshd.config.documents.publish import CertificateFiles
+from meshd.config.model.mesh import Mesh
 from meshd.config.yaml.document import HOST_LABEL_FILE
 from meshd.control.api.served_certs import merge_statuses, name_of_file, status_of_order
 from meshd.protocol.messages.operator import InstanceSummary
 from meshd.protocol.messages.proxy import AbsentNode, CertificateStatus, NodesResponse
 from meshd.protocol.snapshot.root import FILE_CERTIFICATE
+from tests.support.builders.documents import documents
+from tests.support.builders.resources import joined, resource
 from tests.support.builders.sites import Store, with_gateway
 
 
@@ -71,3 +74,19 @@ def test_a_site_that_is_not_served_says_why(source: str) -> None:
     assert problems(NodesResponse((), incomplete=("b",))) == ["warning: it is unknown whether a gateway runs"] * 2
     down = InstanceSummary("web.default.svc.cluster.local", "error", "no instance works", "")
     assert problems(with_gateway(), down) == ["", "error: web:80: no instance works"]
+
+
+def test_a_site_without_its_service_or_port_says_so() -> None:
+    store = Store()
+    for name in ("forgotten", "moved", "web"):
+        store.publish(name, f"http://{name}.com")
+    ports = {"moved": 81, "web": 80}
+    texts = (resource("Service", name, f"{{ports: [{{name: http, port: {port}}}]}}") for name, port in ports.items())
+    services = Mesh.of(documents(joined(*texts))).by_host
+    sites = sites_view(store.planner().rows, with_gateway(), [], 0, services=services)["sites"]
+    assert [[each["problem"] for each in site["problems"]] for site in sites] == [
+        ["forgotten:80: the mesh has no such service"],
+        ["moved:80: the service does not have this port"],
+        [],
+    ]
+    assert [bool(site["service_host"]) for site in sites] == [False, True, True]
