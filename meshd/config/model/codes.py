@@ -348,7 +348,7 @@ CONFIG_CODES: Final = (
         "Only if a Kubernetes cluster is the store: another program, such as Helm or Argo CD, manages a field that "
         "this change would overwrite or remove. That program would later write its own value again. The message names "
         "the program.",
-        "Change the value in the source of that program, or take over the field with --force.",
+        "Change the value in the source of that program, or take over the field with `meshd apply --force`.",
     ),
     Code(
         "MD0132",

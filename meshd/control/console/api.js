@@ -29,15 +29,20 @@ export const notResponding = () => new ApiError(0, { code: "silent", message: "T
 // Only a credential that the control plane accepts is stored, because it refuses every request with another one.
 // It is stored until this tab is closed, and is sent only to this control plane.
 export const credential = {
+  /** Why the control plane has stopped accepting the last one; "" if it has not. */
+  endReason: "",
   get: () => sessionStorage.getItem(KEY) ?? "",
-  forget: () => sessionStorage.removeItem(KEY),
-  /** Returns whether the control plane accepts it. */
+  forget(endReason = "") {
+    credential.endReason = endReason;
+    sessionStorage.removeItem(KEY);
+  },
+  /** Returns why the control plane refuses it; "" if it accepts it. */
   async offer(text) {
     // With other characters in a header, fetch() would fail before the control plane can refuse the credential.
     const offered = text.trim().replace(/[^ -~]/g, "?");
-    const accepted = Boolean(offered) && (await isAccepted(offered));
-    if (accepted) sessionStorage.setItem(KEY, offered);
-    return accepted;
+    const reason = offered ? await refusalOf(offered) : "it is empty";
+    if (!reason) sessionStorage.setItem(KEY, offered);
+    return reason;
   },
 };
 
@@ -50,12 +55,13 @@ export function takeOwnerSecret() {
   return true;
 }
 
-async function isAccepted(bearer, signal) {
+/** Returns why the control plane refuses a credential; "" if it accepts it. */
+async function refusalOf(bearer, signal) {
   try {
     await send(CREDENTIAL_CHECK, bearer, { signal });
-    return true;
+    return "";
   } catch (error) {
-    if (error.wantsCredential) return false;
+    if (error.wantsCredential) return error.message;
     throw error;
   }
 }
@@ -72,10 +78,11 @@ export async function ask(path, options) {
   try {
     return await send(path, bearer, options);
   } catch (error) {
-    if (!bearer || !error.wantsCredential || (await isAccepted(bearer, options.signal))) throw error;
+    const reason = bearer && error.wantsCredential && (await refusalOf(bearer, options.signal));
+    if (!reason) throw error;
+    // The credential has expired or was removed, and the request may not need one.
+    if (credential.get() === bearer) credential.forget(reason);
   }
-  // The credential has expired or was removed, and the request may not need one.
-  if (credential.get() === bearer) credential.forget();
   return send(path, credential.get(), options);
 }
 

@@ -48,7 +48,8 @@ export function renew(element, ...children) {
 /**
  * Like `renew`, but nothing moves under the pointer or the focus. A list (`data-rows`) that has one of them, or that
  * the reader has scrolled into, is held: its rows keep their order, those that no longer exist are marked, and new
- * ones come last.
+ * ones come last. A visible element with `data-scroll` keeps its height, so that its new content does not push it out
+ * of the window.
  *
  * @param afterwards Changes more, before the position is corrected.
  */
@@ -60,7 +61,10 @@ export function renewInPlace(element, children, afterwards) {
   const top = anchor?.getBoundingClientRect().top;
   const heads = rows.flatMap((row) => [...(row.closest("table")?.tHead.rows[0].cells ?? [])]);
   const widths = heads.map((head) => head.getBoundingClientRect().width);
+  const panels = anchor ? [...element.querySelectorAll("[data-scroll]:not([data-own] *)")].filter((panel) => isInView(panel) && !panel.contains(anchor)) : [];
+  const heights = panels.map((panel) => panel.getBoundingClientRect().height);
   morph(element, h("div", {}, children), rows.map((row) => row.parentNode));
+  panels.forEach((panel, at) => (panel.style.height = `${heights[at]}px`));
   heads.forEach((head, at) => {
     head.style.width = `${widths[at]}px`;
     head.closest("table").style.tableLayout = "fixed";
@@ -79,6 +83,13 @@ function scrolledRow(element) {
 function isInView(element) {
   const { top, bottom } = element.getBoundingClientRect();
   return bottom > 0 && top < innerHeight;
+}
+
+/** Whether neither the window nor a scrolled panel cuts off an element. */
+export function isFullyVisible(element) {
+  const { top, bottom } = element.getBoundingClientRect();
+  const frames = [{ top: 0, bottom: innerHeight }, element.closest("[data-scroll]")?.getBoundingClientRect()];
+  return frames.every((frame) => !frame || (top >= frame.top - 1 && bottom <= frame.bottom + 1));
 }
 
 /** Scrolls by as much as the content above an element has changed, and adds space where the page ends too early for that. */

@@ -37,7 +37,7 @@ function figuresById(loads) {
  * @param answer The response to `debug/graph?services=1`.
  * @returns {{boxes, calls, silent, gaps}} Services with their versions, the calls between them, the number of proxies
  *   without reports, and why data is missing. `summary` of a service or version: what the control plane says about
- *   its instances. `problem`: the same, unless its level is "ok".
+ *   its instances. `problem`: the same, unless its level is "ok". `title` of a service: a name that no other one has.
  */
 export function services({ nodes = [], services: totals = [], loads = [], calls = [], silent = 0, gaps = [], summaries = [] }) {
   const summaryOf = new Map(summaries.map((summary) => [summary.name, summary]));
@@ -53,7 +53,7 @@ export function services({ nodes = [], services: totals = [], loads = [], calls 
   }
   for (const box of boxes.values()) box.versions.sort((one, other) => one.name.localeCompare(other.name, "en", { numeric: true }));
   return {
-    boxes: [...boxes.values()].sort(byName),
+    boxes: withTitles([...boxes.values()]).sort(byName),
     calls: calls.map((call) => ({ ...ZERO, ...call, id: callId(call.source, call.target) })),
     silent,
     gaps: gaps.map(sentence),
@@ -68,6 +68,15 @@ function boxOf(key, node) {
   const short = node.service && node.kind !== "outside" && readable(node.service) === node.service;
   const name = node.kind === "unknown" ? "clients" : short ? node.service.split(".")[0] : readable(node.name);
   return { id: key, name, namespace: node.namespace, kind: node.kind === "service" ? "sidecar" : node.kind, host: node.service ?? "", versions: [] };
+}
+
+/** Each box gets the shortest of its names that no other box has in the same form. */
+function withTitles(boxes) {
+  const forms = [(box) => box.name, (box) => [box.name, box.namespace].filter(Boolean).join("."), (box) => readable(box.id)];
+  const counts = forms.map(() => new Map());
+  for (const box of boxes) forms.forEach((form, at) => counts[at].set(form(box), (counts[at].get(form(box)) ?? 0) + 1));
+  const formOf = (box) => forms.find((form, at) => counts[at].get(form(box)) === 1) ?? forms.at(-1);
+  return boxes.map((box) => ({ ...box, title: formOf(box)(box) }));
 }
 
 const byName = (one, other) => one.name.localeCompare(other.name) || one.namespace.localeCompare(other.namespace);
@@ -95,6 +104,6 @@ export function filtered({ boxes, calls }, text, namespace) {
 }
 
 function isMeant(box, wanted, namespace) {
-  const names = [box.name, box.host, ...box.versions.map((version) => version.workload)];
+  const names = [box.title, box.name, box.host, ...box.versions.map((version) => version.workload)];
   return (!namespace || box.namespace === namespace) && names.some((name) => name.toLowerCase().includes(wanted));
 }

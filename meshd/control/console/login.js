@@ -6,7 +6,6 @@ import { sentence } from "./format.js";
 import { prose } from "./parts.js";
 
 const LOCAL_HOSTS = ["localhost", "127.0.0.1", "[::1]"];
-const NOT_ACCEPTED = "The control plane does not accept this credential. Check that it is complete, and that it is one of this mesh.";
 
 /**
  * @param refusal The ApiError of the page.
@@ -20,7 +19,8 @@ export function loginForm(refusal, { role = "viewer", title, reason } = {}, onLo
     const { elements, lastElementChild: result } = event.target;
     renew(result);
     try {
-      if (!(await credential.offer(elements.secret.value))) return renew(result, NOT_ACCEPTED);
+      const reason = await credential.offer(elements.secret.value);
+      if (reason) return renew(result, "The control plane does not accept this credential.", h("span.hint", {}, " ", prose(sentence(reason))));
     } catch (error) {
       return renew(result, prose(error.message));
     }
@@ -33,6 +33,7 @@ export function loginForm(refusal, { role = "viewer", title, reason } = {}, onLo
     // The other hints of the control plane are for commands.
     refusal.code === "untrusted_user" && h("p", {}, prose(sentence(refusal.message)), " ", prose(sentence(refusal.mend))),
     Boolean(credential.get()) && h("p", {}, h("span.fair", {}, prose(sentence(refusal.message)))),
+    !credential.get() && Boolean(credential.endReason) && h("p", { role: "alert" }, h("span.fair", {}, "You were logged out. ", prose(sentence(credential.endReason)))),
     h("form.credential", { on: { submit } },
       h("label", { for: "secret" }, role === "editor" ? "Editor credential" : "Operator credential"),
       h("input", { id: "secret", name: "secret", type: "password", autocomplete: "off", required: true, placeholder: "meshdop1.…" }),

@@ -3,14 +3,14 @@
 import * as address from "./address.js";
 import { credential, takeOwnerSecret } from "./api.js";
 import { isPaused, pause, Source, watch } from "./data.js";
-import { h, removeSpace, renew, renewInPlace } from "./dom.js";
-import { sentence, timeOf } from "./format.js";
+import { h, isFullyVisible, removeSpace, renew, renewInPlace } from "./dom.js";
+import { number, sentence, timeOf } from "./format.js";
 import { loginForm } from "./login.js";
 import { PAGES } from "./pages.js";
 import { failed, prose } from "./parts.js";
 import { badge, VERDICT } from "./verdict.js";
 
-const [content, banner, state, pauseButton, logoutButton] = ["content", "banner", "state", "pause", "logout"].map((id) => document.getElementById(id));
+const [content, brand, headline, banner, state, pauseButton, logoutButton] = ["content", "brand", "headline", "banner", "state", "pause", "logout"].map((id) => document.getElementById(id));
 
 /** The first page of each tab, with the parameters that it had when the reader left it. */
 const tabs = new Map();
@@ -60,6 +60,7 @@ function open() {
   leave();
   place = address.read();
   if (!PAGES.has(place.name)) place.name = "";
+  if (place.names.filter(Boolean).length < PAGES.get(place.name).neededNames) place = { name: "table", names: [] };
   if (pausedPages.has(history.state)) return returnToPaused();
   page = PAGES.get(place.name).open(place.names);
   document.title = `${page.title} - meshd`;
@@ -91,10 +92,21 @@ function draw(isUpdate = false) {
     finish();
   }
   const loaded = data ? 1 + Boolean(verdict.value) : 0;
-  if (loaded > restoredWith) address.restoreScroll();
+  if (loaded > restoredWith) {
+    showTarget();
+    address.restoreScroll();
+  }
   restoredWith = loaded;
   drawTabs();
   drawAge();
+}
+
+/** A scroll position in the address is restored afterwards, because it is the reader's choice. */
+function showTarget() {
+  const target = page.target && content.querySelector(page.target);
+  if (!target) return;
+  target.focus({ preventScroll: true });
+  if (!isFullyVisible(target)) target.scrollIntoView();
 }
 
 /** The verdict rarely changes, and a large mesh takes long to draw. */
@@ -115,6 +127,7 @@ function withoutData() {
 function drawTabs() {
   const current = PAGES.get(place.name).tab;
   if (!place.names.length) tabs.get(current).parameters = address.choices();
+  brand.href = address.link([]);
   renew(document.querySelector("nav"), [...tabs].map(([tab, { name, parameters }]) =>
     h("a", { href: address.link([name], parameters), "aria-current": tab === current && "page" }, tab, name === "findings" && badge(verdict.value ?? []))));
 }
@@ -134,6 +147,13 @@ function drawAge() {
   pauseButton.hidden = !isLive;
   pauseButton.setAttribute("aria-pressed", isPaused());
   logoutButton.hidden = !credential.get();
+  drawHeadline();
+}
+
+/** Repeats the headline of an incident that the page has, but that is out of view. */
+function drawHeadline() {
+  const [first, ...others] = [...content.querySelectorAll("[data-headline]:not(.gone *)")].filter((each) => !isFullyVisible(each));
+  renew(headline, first && [others.length > 0 && `${number(others.length + 1)} incidents are out of view. `, first.dataset.headline.replaceAll("`", "")]);
 }
 
 /** Nothing that was loaded with another credential stays. */
@@ -158,6 +178,7 @@ addEventListener("statechange", ({ detail }) => {
 });
 // A click may leave the page before the scrolling has ended.
 for (const type of ["scrollend", "click"]) addEventListener(type, saveScroll, { capture: true });
+addEventListener("scroll", drawHeadline, { capture: true });
 pauseButton.addEventListener("click", () => {
   pause(!isPaused());
   pauseKey = isPaused() ? address.newKey() : null;

@@ -5,10 +5,10 @@ import { h, icon, named, renew } from "./dom.js";
 import * as format from "./format.js";
 import { health, isBusy, overall } from "./graph.js";
 import { layout } from "./layout.js";
-import { callAddress, incidentLink, loadOf, lockOf, onlySends, serviceAddress } from "./parts.js";
+import { boxAddress, callAddress, incidentLink, loadOf, lockOf, onlySends } from "./parts.js";
 
 const MOST_VERSIONS = 4;
-const MARGIN = 24;
+const MARGIN = 26; // Has room for the mark of an incident.
 const MAX_BOX_WIDTH = 260; // Fits a phone. Longer names continue on further lines.
 const MAX_NAME_LINES = 4;
 const MANY = 36; // Calls; with more of them boxes and labels say less.
@@ -39,7 +39,7 @@ export class ServiceMap {
       this.element.addEventListener(type, (event) => this.light(event));
     }
     this.drag();
-    this.watcher = new ResizeObserver(() => this.graph && this.element.isConnected && this.draw(this.graph, true));
+    this.watcher = new ResizeObserver(() => this.latest && this.element.isConnected && this.draw(this.latest, true));
     this.watcher.observe(this.element);
   }
 
@@ -47,21 +47,21 @@ export class ServiceMap {
     this.watcher.disconnect();
   }
 
-  /** With `inPlace`, the layout stays while the pointer or the focus is on a box or label. */
+  /** With `inPlace`, the positions stay while the pointer or the focus is on a box or label. Their content is always the latest. */
   draw(latest, inPlace) {
     const isHeld = inPlace && Boolean(this.plane.querySelector("a:hover, a:focus"));
     const graph = isHeld ? withLayoutOf(this.graph, latest) : latest;
     this.plane.toggleAttribute("data-held", isHeld && shapeOf(graph) !== shapeOf(latest));
     // The map is centred, so it would move if more or fewer problems above it changed its height.
     this.element.style.minHeight = this.element.style.maxHeight = isHeld ? `${this.height}px` : "";
-    this.graph = graph;
+    Object.assign(this, { graph, latest });
     this.textScale = textScale(this.element);
     this.plane.style.setProperty("--text", this.textScale);
     const down = this.element.clientWidth < 640;
     const brief = graph.calls.length > MANY;
     const several = new Set(graph.boxes.map((box) => box.namespace)).size > 1;
     const busy = new Set(graph.calls.flatMap((call) => [call.source, call.target]));
-    const shape = JSON.stringify([down, shapeOf(graph)]);
+    const shape = JSON.stringify([down, shapeOf(graph), graph.boxes.map((box) => box.incident)]);
     const changed = shape !== this.known && !isHeld;
     if (changed) {
       this.known = shape;
@@ -71,7 +71,10 @@ export class ServiceMap {
     if (!isHeld) this.placed = this.layouts.find(({ width }) => width * this.textScale * ZOOM.comfortable <= this.element.offsetWidth) ?? this.layouts.at(-1);
     this.element.classList.toggle("brief", brief);
     this.element.classList.toggle("narrow", this.placed.sizes === SIZES.narrow);
+    const focused = this.plane.querySelector(".incident:focus");
+    const markedBox = focused?.previousElementSibling;
     renew(this.plane, lines(graph, this.placed), things(graph, this.placed, { brief, several, busy }));
+    if (focused && !focused.isConnected) markedBox.focus({ preventScroll: true });
     this.mark();
     if (isHeld) return;
     this.scale();
@@ -145,7 +148,7 @@ export class ServiceMap {
     const near = new Set([key, ...calls.flatMap((call) => [call.id, call.source, call.target])]);
     this.plane.classList.toggle("lit", calls.length > 0);
     for (const each of this.plane.querySelectorAll("[data-key]")) {
-      each.classList.toggle("near", near.has(each.dataset.key.replace(/^(line|incident) /, "")));
+      each.classList.toggle("near", near.has(each.dataset.key.replace(/^line /, "")));
     }
   }
 
@@ -188,15 +191,15 @@ export class ServiceMap {
 
 const limited = (zoom) => Math.min(ZOOM.most, Math.max(ZOOM.least, zoom));
 
-/** What decides the layout. */
-const shapeOf = ({ boxes, calls }) => JSON.stringify([boxes.map((box) => [box.id, box.versions.length, box.incident]), calls.map((call) => call.id).sort()]);
+/** What a held map cannot follow. */
+const shapeOf = ({ boxes, calls }) => JSON.stringify([boxes.map((box) => [box.id, box.versions.length]), calls.map((call) => call.id).sort()]);
 
-/** The latest figures in the boxes and calls that are shown. */
+/** The latest figures and states in the boxes and calls that are shown. */
 function withLayoutOf(shown, latest) {
   const found = new Map([...latest.boxes, ...latest.calls].map((each) => [each.id, each]));
-  const renewed = (old) => (found.has(old.id) ? { ...found.get(old.id), gone: false } : { ...old, gone: true });
+  const renewed = (old) => (found.has(old.id) ? { ...found.get(old.id), gone: false } : { ...old, gone: true, incident: false });
   const withRows = (old, box = renewed(old)) => ({
-    ...box, incident: old.incident, versions: old.versions.map((version) => box.versions.find(({ id }) => id === version.id) ?? version),
+    ...box, versions: old.versions.map((version) => box.versions.find(({ id }) => id === version.id) ?? { ...version, gone: true }),
   });
   return { boxes: shown.boxes.map((box) => withRows(box)), calls: shown.calls.map(renewed) };
 }
@@ -243,7 +246,8 @@ function sizeOf(box, { brief, several, sizes }) {
   const width = Math.min(MAX_BOX_WIDTH, Math.max(sizes.box, text + around));
   // A line may end up to one letter early.
   const more = text + around > width ? Math.min(MAX_NAME_LINES, Math.ceil(text / (width - around - 12))) - 1 : 0;
-  return { width, height: 46 + more * 17 + (several ? 15 : 0) + shown * 20 + (shown ? 4 : 0) + (box.incident ? INCIDENT_HEIGHT : 0) };
+  const markHeight = box.incident ? INCIDENT_HEIGHT : 0;
+  return { width, height: 46 + more * 17 + (several ? 15 : 0) + shown * 20 + (shown ? 4 : 0) + markHeight, markHeight };
 }
 
 const ruler = document.createElement("canvas").getContext("2d");
@@ -312,7 +316,7 @@ const at = ({ x, y, width, height }) => ({ left: scaled(x - width / 2), top: sca
 
 /** Each service, followed by its calls: the order for the tab key and screen readers. */
 function things(graph, placed, how) {
-  const names = new Map(graph.boxes.map((box) => [box.id, box.name]));
+  const names = new Map(graph.boxes.map((box) => [box.id, box.title]));
   const order = [...graph.boxes].sort((one, other) => {
     const [a, b] = [placed.boxes.get(one.id), placed.boxes.get(other.id)];
     return placed.down ? a.y - b.y || a.x - b.x : a.x - b.x || a.y - b.y;
@@ -328,21 +332,24 @@ function things(graph, placed, how) {
   ];
 }
 
-/** It covers the top of the box, because a link cannot contain another one. */
+/** It covers the top of the box, because a link cannot contain another one. A held box has no room, so it is above that. */
 function incidentMark(box, placed) {
-  const style = { ...at(placed.boxes.get(box.id)), height: scaled(INCIDENT_HEIGHT) };
-  return incidentLink(box, { "data-key": `incident ${box.id}`, style });
+  const { x, y, width, height, markHeight } = placed.boxes.get(box.id);
+  const bottom = y - height / 2 + markHeight;
+  const style = at({ x, y: bottom - INCIDENT_HEIGHT / 2, width, height: INCIDENT_HEIGHT });
+  return incidentLink(box, { "data-key": `incident ${box.id}`, class: markHeight ? "incident" : "incident above", style });
 }
 
 function boxOf(box, placed, { brief, several, busy }) {
   const state = box.incident ? "bad" : overall(box);
   const shown = brief ? [] : versionsOf(box);
+  const hasMark = box.incident && placed.boxes.get(box.id).markHeight > 0;
   const failing = lostOf(box);
   const where = box.namespace ? ` in ${box.namespace}` : "";
   const load = onlySends(box) ? `sends ${format.spokenRate(box.calls)}` : format.spokenLoad(box);
-  return h(`a.box.${state}.${busy.has(box.id) ? box.kind : "silent"}${box.beside ? ".beside" : ""}${box.incident ? ".marked" : ""}${box.gone ? ".gone" : ""}`, {
+  return h(`a.box.${state}.${busy.has(box.id) ? box.kind : "silent"}${box.beside ? ".beside" : ""}${hasMark ? ".marked" : ""}${box.gone ? ".gone" : ""}`, {
     "data-key": box.id,
-    href: serviceAddress(box.id),
+    href: boxAddress(box),
     "aria-label": `${box.name}, ${KINDS[box.kind] ?? "service"}${where}: ${box.problem?.text ?? load}${failing}`,
     title: format.readable(box.host) || box.name,
     style: at(placed.boxes.get(box.id)),
@@ -350,7 +357,7 @@ function boxOf(box, placed, { brief, several, busy }) {
     h("span.name", {}, !(brief && box.kind === "sidecar") && icon(box.kind), named(box.name)),
     several && h("span.namespace", {}, named(box.namespace)),
     h("span.now", {}, figuresOf(box, placed)),
-    shown.map((version) => h(`span.version.${overall(version)}`, {},
+    shown.map((version) => h(`span.version.${version.gone ? "gone" : overall(version)}`, {},
       named(version.name), h("span.share", {}, version.problem?.short ?? (version.errors > 0 ? `${format.percent(version.errors)} errors` : format.load(version))))),
     !brief && box.versions.length > MOST_VERSIONS && h("span.version", {}, `${box.versions.length - MOST_VERSIONS} more`),
   );

@@ -47,10 +47,12 @@ export function mapPage() {
   };
 }
 
-export const tablePage = () => ({
+/** "#/table/calls" and "#/table/services" lead to one of the tables. */
+export const tablePage = ([wanted]) => ({
   ...DATA,
   title: "Services",
   layout: "wide",
+  target: wanted && `[data-key="sort.${CSS.escape(wanted)}"]`,
   draw(graph, verdict) {
     const shown = select(graph, verdict);
     return [
@@ -97,14 +99,16 @@ function boxCounts(graph, shown) {
   return texts.join(", ");
 }
 
+const isDown = (row) => row.problem?.level === "error";
+
 function sums(graph, shown) {
   const bad = shown.calls.filter((call) => health(call.errors) === "bad").length;
-  const down = shown.boxes.filter((box) => box.problem?.level === "error").length;
+  const down = shown.boxes.filter(isDown).length;
   return [
     boxCounts(graph, shown),
     graph.silent > 0 && `, ${format.count(graph.silent, "proxy", "proxies")} without traffic`,
-    down > 0 && [", ", h("a.bad", { href: viewLink("table") }, `${format.number(down)} without a working instance`)],
-    bad > 0 && [", ", h("a.bad", { href: viewLink("table") }, format.count(bad, "failing call"))],
+    down > 0 && [", ", h("a.bad", { href: viewLink("table", "services") }, `${format.number(down)} without a working instance`)],
+    bad > 0 && [", ", h("a.bad", { href: viewLink("table", "calls") }, format.count(bad, "failing call"))],
   ];
 }
 
@@ -118,12 +122,12 @@ function empty(graph) {
 }
 
 function tables({ boxes, calls }) {
-  const names = new Map(boxes.map((box) => [box.id, box.name]));
+  const names = new Map(boxes.map((box) => [box.id, box.title]));
   // Rates change all the time, so they do not decide the order.
-  const worst = (one, other) => other.errors - one.errors || other.refused - one.refused || one.id.localeCompare(other.id);
+  const worst = (one, other) => isDown(other) - isDown(one) || other.errors - one.errors || other.refused - one.refused || one.id.localeCompare(other.id);
   return [
     table({ name: "Services", rows: [...boxes].sort(worst), key: (box) => box.id, columns: [
-      ["Service", (box) => [serviceLink(box), box.incident && [" ", incidentLink(box)]]],
+      ["Service", (box) => [serviceLink(box, box.name), box.incident && [" ", incidentLink(box)]]],
       ["Namespace", (box) => named(box.namespace)],
       ["Versions", (box) => box.versions.filter((each) => each.version).map((each, at) => [at ? ", " : "", named(each.version)])],
       ["Instances", instanceSummary],

@@ -88,10 +88,13 @@ export function expiry(until, now) {
 
 export const serviceAddress = (id) => link(["service", id]);
 
+/** An outside host may have the short name of a service, which its address would otherwise mean. */
+export const boxAddress = (box) => (box.kind === "outside" ? link(["service", box.id, "outside"]) : serviceAddress(box.id));
+
 export const callAddress = (call) => link(["call", call.source, call.target]);
 
-export const serviceLink = (box) => h("a", { href: serviceAddress(box.id) }, named(box.name));
+export const serviceLink = (box, text = box.title) => h("a", { href: boxAddress(box) }, named(text));
 
 /** The link from a service to the entry of its incident. */
 export const incidentLink = (box, attributes = {}) =>
-  h("a.incident", { href: link(["findings", box.id]), "aria-label": `Incident at ${box.name}`, ...attributes }, icon("warning"), "Incident");
+  h("a.incident", { href: link(["findings", box.id]), "aria-label": `Incident at ${box.title}`, ...attributes }, icon("warning"), "Incident");

@@ -6,7 +6,7 @@ import { periodControl } from "./controls.js";
 import { h, icon, named } from "./dom.js";
 import * as format from "./format.js";
 import { callId, services } from "./graph.js";
-import { errorShare, expiry, figures, heading, instanceSummary, partial, prose, protection, serviceAddress, serviceLink } from "./parts.js";
+import { boxAddress, errorShare, expiry, figures, heading, instanceSummary, partial, prose, protection, serviceLink } from "./parts.js";
 import { routeTraffic } from "./routes.js";
 import { callTable, table, TRAFFIC } from "./table.js";
 import { entry, hasEnded } from "./verdict.js";
@@ -14,8 +14,8 @@ import { entry, hasEnded } from "./verdict.js";
 const EVERY = 10;
 
 /** The graph with the details of one service. The charts are about the calls of `caller`, or about all. */
-async function loadGraph(ask, name, seconds, caller = "") {
-  const answer = await ask(`debug/graph?${new URLSearchParams({ seconds, services: 1, history: 1, routes: name, caller })}`);
+async function loadGraph(ask, name, seconds, more) {
+  const answer = await ask(`debug/graph?${new URLSearchParams({ seconds, services: 1, history: 1, routes: name, caller: "", ...more })}`);
   const { at: now, matches = [], edges = [], hour, routes: routeTable, instances: rows = [], events = [] } = answer;
   return { ...services(answer), now, matches, edges, hour, routes: routeTable, instances: rows, events };
 }
@@ -25,12 +25,12 @@ const missing = (text) => h("section.card", {}, h("p", {}, text), h("a", { href:
 /** The name of a service until the graph is there. */
 const short = (id) => format.readable(id).split(".")[0].split("/").at(-1);
 
-export const service = ([id = ""]) => ({
+export const service = ([id, kind]) => ({
   title: short(id),
   every: EVERY,
   query: period,
   async load(ask, { seconds }) {
-    const graph = await loadGraph(ask, id, seconds);
+    const graph = await loadGraph(ask, id, seconds, kind === "outside" && { exact: 1 });
     const found = graph.boxes.filter((each) => graph.matches.includes(each.id));
     if (found.length !== 1) return { found, graph };
     const [box] = found;
@@ -47,7 +47,7 @@ export const service = ([id = ""]) => ({
 
 /** The incident of a service, and the other lines of the mesh's health that are about it. */
 function problems(box, lines) {
-  const isAbout = ({ service: id, services: names = [] }) => id === box.id || names.some((name) => box.host.startsWith(`${name}.`));
+  const isAbout = ({ service: id, services: names = [] }) => [id, ...names].includes(box.id) || names.includes(`${box.name}.${box.namespace}`);
   const own = lines.filter((line) => isAbout(line) && (line.state !== "ok" || hasEnded(line)));
   // The link of an entry would lead to this page.
   return own.length > 0 && h("section.verdict", { "data-key": "problems", "aria-label": "Problems of this service", tabindex: "0" },
@@ -57,12 +57,12 @@ function problems(box, lines) {
 function candidates({ found, graph }) {
   if (!found.length) return missing(`No service with this name has an instance, or had traffic in ${coveredText(graph.hour)}.`);
   return h("section.card", {}, h("p", {}, "Several services have this name:"),
-    h("ul", { "data-rows": true }, found.map((box) => h("li", { "data-key": box.id }, h("a", { href: serviceAddress(box.id) }, named(box.id))))));
+    h("ul", { "data-rows": true }, found.map((box) => h("li", { "data-key": box.id }, h("a", { href: boxAddress(box) }, named(box.id))))));
 }
 
 function serviceDetails({ graph, box, settings, findings, rollouts }) {
   const { now } = graph;
-  const titles = new Map(graph.boxes.map((each) => [each.id, each.name]));
+  const titles = new Map(graph.boxes.map((each) => [each.id, each.title]));
   const callers = graph.calls.filter((each) => each.target === box.id);
   const callees = graph.calls.filter((each) => each.source === box.id);
   const tcp = box.protocol === "tcp";
@@ -94,8 +94,8 @@ function instances(rows, now) {
     [tcp ? "#New connections" : "#Requests", (row) => (row.unmeasured ? format.NO_DATA : format.rate(row.rate ?? 0)), (row) => row.rate],
     ["#Errors", errorShare, (row) => row.errors],
     tcp ? ["#Open", (row) => format.number(row.open_connections ?? 0), (row) => row.open_connections] : ["#4xx", (row) => format.shareOf(row, "rejected"), (row) => row.rejected],
-    [`#${wait}p50`, (row) => format.latency(row.p50_ms), (row) => row.p50_ms],
-    [`#${wait}p99`, (row) => format.latency(row.p99_ms), (row) => row.p99_ms],
+    [`#${wait}p50`, (row) => format.latency(row.p50_ms), (row) => [row.p50_ms, row.p99_ms]],
+    [`#${wait}p99`, (row) => format.latency(row.p99_ms), (row) => [row.p99_ms, row.p50_ms]],
     ["#Restarts", (row) => (row.started || row.restarts ? format.number(row.restarts ?? 0) : format.NO_DATA), (row) => row.restarts],
     ["#Up for", (row) => (row.started ? format.duration(now - row.started) : format.NO_DATA), (row) => row.started && now - row.started],
   ] });
@@ -133,8 +133,8 @@ function findingsCard({ routes: ways, policies: held }, findings) {
   const concerned = new Set([...ways, ...held].map((each) => each.resource).filter(Boolean));
   const found = findings.filter((finding) => finding.level !== "Info" && concerned.has(finding.origin));
   if (!found.length) return null;
-  return h("section.card.finding.fair", { "data-key": "findings" }, h("h2", {}, h("a", { href: link(["findings"]) }, format.count(found.length, "finding"))),
-    found.slice(0, 3).map((finding) => h("p", {}, named(finding.origin), ": ", prose(finding.message))));
+  return h("section.card.finding.fair", { "data-key": "findings" }, h("h2", {}, h("a", { href: link(["findings", found[0].origin]) }, format.count(found.length, "finding"))),
+    found.slice(0, 3).map((finding) => h("p", {}, h("a", { href: link(["findings", finding.origin]) }, named(finding.origin)), ": ", prose(finding.message))));
 }
 
 const urlOf = (box, settings) => `http://${box.host}:${settings.ports[0]?.number ?? 80}/`;
@@ -196,13 +196,13 @@ function policies({ policies: rows, destinations }) {
   ] });
 }
 
-export function call([source = "", target = ""]) {
+export function call([source, target]) {
   const title = `${short(source)} → ${short(target)}`;
   return {
     title,
     every: EVERY,
     query: period,
-    load: (ask, { seconds }) => loadGraph(ask, target, seconds, source),
+    load: (ask, { seconds }) => loadGraph(ask, target, seconds, { caller: source }),
     draw(graph) {
       const found = graph?.calls.find((each) => each.id === callId(source, target));
       if (!found) return [heading(named(title), "", periodControl()), graph && missing(`There was no traffic between these services in ${coveredText(graph.hour)}.${earlierText(graph.hour)}`)];

@@ -22,10 +22,10 @@ export const sites = () => ({
 
 const siteTable = (rows, now) => table({ name: "Published sites", rows, key: (site) => site.url, columns: [
   ["Site", (site) => [address(site), site.source === "label" && h("div.hint", {}, "from a container's label"), site.problems.map(problem)]],
-  ["Service", (site) => (site.service ? h("a.service", { href: serviceAddress(site.service_host) }, named(site.service)) : "none")],
+  ["Service", (site) => (site.service_host ? h("a.service", { href: serviceAddress(site.service_host) }, named(site.service)) : named(site.service || "none"))],
   ["Certificate", certificate],
   ["Expires", (site) => site.served?.expiry > 0 && expiry(site.served.expiry, now), (site) => site.served?.expiry],
-  ["Password", (site) => named(site.password)],
+  ["Password", password],
   ["Options", (site) => Boolean(site.options) && site.options.split(/ (?=--)/).map((option) => h("div.code.proxy", {}, prose(option)))],
 ] });
 
@@ -33,6 +33,12 @@ const siteTable = (rows, now) => table({ name: "Published sites", rows, key: (si
 function address({ url, host }) {
   if (host.includes("*") || !/^https?:\/\//.test(url)) return named(url);
   return h("a", { href: url, rel: "noreferrer", target: "_blank" }, named(url));
+}
+
+/** The control plane sends the protected paths, with spaces between them. */
+function password({ password: paths, path }) {
+  if (!paths) return "none";
+  return paths === path ? "required" : ["required for ", named(paths.replaceAll(" ", ", "))];
 }
 
 function certificate({ certificate: source, served }) {

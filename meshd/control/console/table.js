@@ -17,7 +17,8 @@ const slug = (text) => text.toLowerCase().replaceAll(" ", "-");
  * @param rows Values, in their default order.
  * @param key Returns what identifies a row while its figures change.
  * @param columns Each is [head, cell, number]. A head that begins with "#" is aligned for numbers. `cell` returns the
- *   content for a row. `number` returns what it is sorted by, which is otherwise its text.
+ *   content for a row. `number` returns what it is sorted by, which is otherwise its text. In a list of numbers,
+ *   the later ones break ties.
  * @param notes Paragraphs below the rows.
  */
 export function table({ name, rows, key, columns: given, notes = [], sortable = true }) {
@@ -45,21 +46,25 @@ function sortBy(parameter, { label, number }) {
   change({ [parameter]: orders[orders.indexOf(address.get(parameter)) + 1] ?? "" });
 }
 
+/** A missing number counts as zero. */
+const compareNumbers = (one, other) => one.map((value, at) => (value || 0) - (other[at] || 0)).find(Boolean) ?? 0;
+
 function sorted(rows, columns) {
   const column = columns.find((each) => each.direction);
   if (!column) return rows;
   const { cell, number, direction } = column;
-  const values = new Map(rows.map((row) => [row, number ? number(row) || 0 : h("td", {}, cell(row)).textContent]));
-  const compare = number ? (one, other) => one - other : collator.compare;
+  const values = new Map(rows.map((row) => [row, number ? [number(row)].flat() : h("td", {}, cell(row)).textContent]));
+  const compare = number ? compareNumbers : collator.compare;
   const sign = direction === "ascending" ? 1 : -1;
   return [...rows].sort((one, other) => sign * compare(values.get(one), values.get(other)));
 }
 
 /** A TCP connection has no latency, but a wait for its response. */
-function latencyColumn(percentile) {
-  const [latency, wait] = [`${percentile}_ms`, `wait_${percentile}_ms`];
-  const waits = (row) => row.protocol === "tcp" && row[wait] > 0;
-  return [`#${percentile}`, (row) => (waits(row) ? `wait ${format.milliseconds(row[wait])}` : format.latency(row[latency])), (row) => row[waits(row) ? wait : latency]];
+function latencyColumn(percentile, tieBreaker) {
+  const waits = (row) => row.protocol === "tcp" && row[`wait_${percentile}_ms`] > 0;
+  const duration = (row, name) => row[waits(row) ? `wait_${name}_ms` : `${name}_ms`];
+  const cell = (row) => `${waits(row) ? "wait " : ""}${format.latency(duration(row, percentile))}`;
+  return [`#${percentile}`, cell, (row) => [duration(row, percentile), duration(row, tieBreaker)]];
 }
 
 /** The columns of a service, version or call. */
@@ -67,8 +72,8 @@ export const TRAFFIC = [
   ["#Requests", loadOf, (row) => row.rate || row.calls],
   ["#Errors", errorShare, (row) => row.errors],
   ["#Refused", refusedShare, (row) => row.refused],
-  latencyColumn("p50"),
-  latencyColumn("p99"),
+  latencyColumn("p50", "p99"),
+  latencyColumn("p99", "p50"),
 ];
 
 /** @param names The names of services by their IDs. */

@@ -1,10 +1,12 @@
 // The verdict of the control plane about the mesh: the lines of `meshd check`.
 
+import { link } from "./address.js";
 import { disclosure } from "./controls.js";
 import { h, icon } from "./dom.js";
 import { count, timeOf } from "./format.js";
 import { prose, serviceAddress, unknownReasons } from "./parts.js";
 
+const MAX_SUBJECT_LINKS = 10;
 const LEVELS = {
   error: { word: "Error", style: "bad", symbol: "failed" },
   warning: { word: "Warning", style: "fair", symbol: "warning" },
@@ -29,14 +31,26 @@ const isUnobserved = (line) => !isIncident(line) && line.state === "ok" && line.
 const isIntercept = (line) => line.part === "intercepts" && line.state === "ok";
 const inState = (lines, state) => lines.filter((line) => line.state === state && !isUnknown(line));
 
-/** The IDs of the services and gateways at which an incident continues. */
-export const incidentPlaces = (lines) => new Set(lines.filter((line) => isIncident(line) && !hasEnded(line)).map((line) => line.service));
+/** Whether a line only sums up the findings about the configuration. */
+export const isSummary = (line) => line.check === "configuration" && !isUnknown(line);
+const continues = (line) => isIncident(line) && !hasEnded(line);
+
+/** The IDs of the services and gateways of an incident's line. One line may stand for several incidents. */
+export const placesOf = (line) => (isIncident(line) ? [line.service, ...(line.services ?? [])].filter(Boolean) : []);
+
+/** Those at which an incident continues. */
+export const incidentPlaces = (lines) => new Set(lines.filter(continues).flatMap(placesOf));
+
+/** The text that main.js keeps in view; null for a line without one. */
+export const headlineOf = (line) => (continues(line) ? line.text : null);
 
 /** The lines that need attention: errors, unknown results, warnings, intercepts, ended incidents, and what was not observed. */
 export const VERDICT = {
   every: 5,
   async load(ask) {
-    const { lines = [] } = await ask("debug/verdict?cached=1");
+    const answer = await ask("debug/verdict?cached=1");
+    const counts = { error: answer.configuration_errors ?? 0, warning: answer.configuration_warnings ?? 0 };
+    const lines = (answer.lines ?? []).map((line) => (isSummary(line) ? { ...line, counts } : line));
     // Incidents come first among the lines of their level.
     const ordered = [...lines.filter(isIncident), ...lines.filter((line) => !isIncident(line))];
     const groups = [inState(ordered, "error"), ordered.filter(isUnknown), inState(ordered, "warning"), ...[isIntercept, hasEnded, isUnobserved].map((test) => ordered.filter(test))];
@@ -47,10 +61,16 @@ export const VERDICT = {
 /** Identifies a line while its figures change. */
 export const lineKey = (line) => `${line.part} ${line.check ?? ""} ${line.service ?? ""} ${hasEnded(line)}`;
 
+/** The number of errors or of warnings. A summary counts as its findings. */
+function problemCount(lines, state) {
+  const own = inState(lines, state).filter((line) => !isSummary(line));
+  return own.length + (lines.find(isSummary)?.counts[state] ?? 0);
+}
+
 /** The number of problems, beside the link to the findings. */
 export function badge(lines) {
-  const errors = inState(lines, "error").length;
-  const problems = errors + inState(lines, "warning").length;
+  const errors = problemCount(lines, "error");
+  const problems = errors + problemCount(lines, "warning");
   let meaning = problems === 1 ? " warning" : " warnings";
   if (errors) meaning = ` with ${count(errors, "error")}`;
   return problems > 0 && h(errors ? "span.badge.bad" : "span.badge", {}, String(problems), h("span.unseen", {}, meaning));
@@ -58,8 +78,8 @@ export function badge(lines) {
 
 /** "2 errors, 1 warning"; "" if there is neither. */
 export function countProblems(lines) {
-  const states = ["error", "warning"].filter((state) => inState(lines, state).length);
-  return states.map((state) => count(inState(lines, state).length, state)).join(", ");
+  const states = ["error", "warning"].filter((state) => problemCount(lines, state));
+  return states.map((state) => count(problemCount(lines, state), state)).join(", ");
 }
 
 /** Why the health is unknown, if the Source of the verdict has failed. */
@@ -103,15 +123,21 @@ function noProblems(lines) {
   return h("p.healthy", {}, icon("ended"), text);
 }
 
-/** The links from a line to the pages of its services. */
-export const subjectLink = ({ service, services = [] }) => (service ? [service] : services).map((name, _, all) =>
-  [" ", h("a.subject", { href: serviceAddress(name) }, all.length > 1 ? name : ["Details", h("span.unseen", {}, ` of ${name}`)])]);
+/** The links from a line to the pages of its services, or to its findings. */
+export function subjectLink(line) {
+  const details = (href, subject) => [" ", h("a.subject", { href }, "Details", h("span.unseen", {}, ` of ${subject}`))];
+  if (isSummary(line)) return details(link(["findings", "configuration"]), "the configuration");
+  const names = line.service ? [line.service] : (line.services ?? []);
+  if (names.length === 1) return details(serviceAddress(names[0]), names[0]);
+  return names.slice(0, MAX_SUBJECT_LINKS).map((name) => [" ", h("a.subject", { href: serviceAddress(name) }, name.replace(/\.svc\..*/, ""))]);
+}
 
 export function entry(line) {
   const { word, style, symbol } = levelOf(line);
   return h(`li.${style}`, { "data-key": lineKey(line) },
-    h("p.problem", {}, h(`span.level.${style}`, {}, icon(symbol), " ", word), " ", prose(line.text), subjectLink(line)),
+    h("p.problem", { "data-headline": headlineOf(line) }, h(`span.level.${style}`, {}, icon(symbol), " ", word), " ", prose(line.text), subjectLink(line)),
     (line.details ?? []).map((detail) => h("p", {}, prose(detail))),
-    Boolean(line.mend) && h("p.hint", {}, "→ ", prose(line.mend)),
+    // The hint of a summary names a command, and its link leads to the same findings.
+    Boolean(line.mend) && !isSummary(line) && h("p.hint", {}, "→ ", prose(line.mend)),
   );
 }

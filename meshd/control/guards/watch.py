@@ -636,7 +636,7 @@ class ChangeGuards:
                 yield Line(TRAFFIC, OK, f"a guard is watching {subject} until {utc_text(guard.watch.ends)}")
             elif guard.state == GuardState.TAKEN_BACK and now < guard.ended + REPORT_PERIOD:
                 # Its author may have disconnected, and rely on a policy that is no longer in force.
-                hint = "correct the change, or apply it without --guard if it is meant to refuse these calls"
+                hint = "correct the change; if it is meant to refuse these calls, run `meshd apply` without --guard"
                 yield Line(CONTROL, WARNING, f"a guard has rolled back {subject}", (guard.reason,), hint)
             elif (guard.state == GuardState.FAILED or guard.has_expired) and now < guard.ended + REPORT_PERIOD:
                 hint = f"if calls fail, correct the change, or use `meshd rollback {guard.watch.previous}`"

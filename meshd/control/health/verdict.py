@@ -5,6 +5,7 @@ A control plane does this for ``meshd check``, the console and its metrics.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
@@ -52,19 +53,22 @@ def build_verdict(facts: Facts, *, complete: bool = True) -> HealthResponse:
     proxy_lines = check_nodes(facts.nodes, health.at, complete=complete, changed=health.changed)
     service_lines = limit_service_lines(filter(is_about_instances, health.lines))
     other_lines = (line for line in health.lines if not is_about_instances(line))
-    lines = sort_lines((*proxy_lines, *service_lines, *other_lines, *_check_configuration(facts)))
-    return attrs.evolve(health, lines=lines)
+    covered = {*health.covered_keys, *map(_key_of_gone, facts.nodes.gone)}
+    findings = [row for row in facts.findings if finding_key(row) not in covered]
+    lines = sort_lines((*proxy_lines, *service_lines, *other_lines, *_check_configuration(facts, findings)))
+    levels = Counter(row.level for row in findings)
+    return attrs.evolve(
+        health, lines=lines, configuration_errors=levels["Error"], configuration_warnings=levels["Warning"]
+    )
 
 
-def _check_configuration(facts: Facts) -> Iterator[Line]:
-    keys = set(facts.health.covered_keys)
+def _check_configuration(facts: Facts, findings: Sequence[FindingRow]) -> Iterator[Line]:
+    """``findings``: those that have no line of their own."""
     if not facts.findings_problem:
-        keys.update(map(_key_of_gone, facts.nodes.gone))
-        findings = [row for row in facts.findings if finding_key(row) not in keys]
         yield from label(Check.CONFIGURATION, [check_findings(findings)])
         if any((row.code, row.level) == (NOT_ANALYZED, "Warning") for row in findings):
             yield as_unknown(Line(CONTROL, OK, "the latest changes are not analyzed yet", hint=RETRY_HINT))
-    elif keys:
+    elif facts.health.covered_keys:
         # The control plane waits for a source that has its own line.
         text = "the control plane has no configuration yet, so new proxies cannot start"
         yield Line(CONTROL, ERROR, text, hint="fix the configuration source that another line reports")

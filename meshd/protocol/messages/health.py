@@ -68,7 +68,8 @@ class Line:
     unknown: tuple[Unknown, ...] = ()
     """Why this check could not be made. ``state`` then only decides about metrics and notifications."""
     services: tuple[str, ...] = ()
-    """For a line about proxies: the first of their services, each as ``NAME.NAMESPACE``."""
+    """For a line about proxies: the first of their services, each as ``NAME.NAMESPACE``. For one about several
+    incidents: all their services, each as in ``service``."""
 
 
 @attrs.frozen
@@ -98,3 +99,6 @@ class HealthResponse:
     """The findings of ``covered``."""
     covered_services: tuple[str, ...] = ()
     """The hosts of the services for which another line says why their instances do not work."""
+    configuration_errors: int = 0
+    configuration_warnings: int = 0
+    """In a verdict: the numbers of the findings that the line about the configuration sums up."""

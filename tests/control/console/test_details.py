@@ -35,7 +35,7 @@ def test_a_column_sorts_by_its_values(look: Open) -> None:
         routes.get_by_role("button", name="p99").click()
         orders.append([text.split()[-1] for text in routes.locator("tbody th").all_inner_texts()])
     assert orders == [
-        ["/reviews/*", "/reviews", "/reviews/*/photos", "routes"],
+        ["/reviews", "/reviews/*", "/reviews/*/photos", "routes"],
         ["routes", "/reviews/*/photos", "/reviews/*", "/reviews"],
         ["/reviews/*", "/reviews", "/reviews/*/photos", "routes"],
     ]

@@ -63,7 +63,7 @@ def test_reload_back_and_a_link_give_the_same_view(look: Open, control: FakeCont
     assert view["scroll"] > 0
     if shown.has_period:
         assert "3600" in str([each for each in control.asked if each[1].startswith(shown.path)][-1])
-        links = page.locator("a[href^='#/']:not(.brand)").evaluate_all("(all) => all.map((each) => each.hash)")
+        links = page.locator("a[href^='#/']").evaluate_all("(all) => all.map((each) => each.hash)")
         assert [link for link in links if "period=1h" not in link] == []
 
     def view_of(other: Any) -> Any:

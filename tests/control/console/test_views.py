@@ -29,7 +29,7 @@ def test_findings_say_where_and_how_to_mend_them(look: Open, control: FakeContro
     assert "How to fix it: Correct the name" in content
     assert "https://istio.io/" in str(first.get_by_role("link").get_attribute("href"))
     page.get_by_text("<b>nothing</b>").wait_for()
-    page.get_by_role("link", name="Findings 2 with 2 errors").wait_for()
+    page.get_by_role("link", name="Findings 3 with 2 errors").wait_for()
     control.answers["/debug/findings"] = (200, [])
     advance(page, 30)
     page.get_by_text("No findings in the configuration").wait_for()
@@ -134,10 +134,10 @@ def test_sites_have_their_services_and_certificates(look: Open, control: FakeCon
     page = look("sites")
     page.get_by_role("table").wait_for()
     wildcard, new, old, shop, api = (" ".join(text.split()) for text in page.locator("tbody tr").all_inner_texts())
-    assert wildcard == "http://*.test.example.com/ details:80 none (HTTP)"
-    assert new.endswith("ACME Unknown no connected gateway reports this certificate; start the gateway")
+    assert wildcard == "http://*.test.example.com/ details:80 none (HTTP) none"
+    assert new.endswith("ACME Unknown no connected gateway reports this certificate; start the gateway none")
     assert "/etc/<b>old</b>.pem Error: it has <i>expired</i> → renew it" in old
-    assert shop.endswith("(in 60 d) /admin --redirect-www")
+    assert shop.endswith("(in 60 d) required for /admin --redirect-www")
     assert api.startswith("https://shop.example.com/api ratings:80 ACME")
     assert page.locator("tbody th a").count() == 4, "a wildcard is no link"
     page.get_by_text("VirtualService default/app").wait_for()
