@@ -45,6 +45,9 @@ _DETAILS_OF_OTHER_INPUTS = (
     "jwt_authn_access_denied{Jwt_not_yet",
     # The users of a password, which are a secret.
     "basic_auth_unavailable",
+    # A shared count, or an adapter, that cannot be reached.
+    "quota_unknown",
+    "mixer_unavailable",
     # The body.
     "request_payload_too_large",
 )
