@@ -320,15 +320,8 @@ class LocationFilter:
         # An explanation knows whether the client has a certificate, but not its content.
         has_certificate = exchange.connection.mtls
         block, outcome = self._enter(request, None if has_certificate else self._certificate)
+        outcome = _without_logins(block, request, outcome)
         location, reply = block.location, outcome.reply
-        may_log_in = location.satisfy_any and block.logins
-        if reply is None and not (outcome.reroutes or may_log_in) and block.address_decision(request) == DENY:
-            reply = block.address_refusal(request)
-        if reply is None and outcome.is_deferred:
-            outcome = block.run_script(request)
-            reply = outcome.reply
-        if reply is None and not outcome.reroutes:
-            reply = block.check_content(request)
         checks = {
             f"the request body may have at most {location.max_body} bytes": location.max_body,
             "each client has a limit": location.rates or location.max_running,
@@ -350,6 +343,20 @@ class LocationFilter:
         if reply is None:
             block.edit_request(request)
         return reply
+
+
+def _without_logins(block: Block, request: NginxRequest, outcome: Outcome) -> Outcome:
+    """The result of the phases after the rewrites, if all limits and logins let the request pass."""
+    if outcome.reply is not None or outcome.reroutes:
+        return outcome
+    may_log_in = block.location.satisfy_any and block.logins
+    if not may_log_in and block.address_decision(request) == DENY:
+        return attrs.evolve(outcome, reply=block.address_refusal(request))
+    if outcome.is_deferred:
+        outcome = block.run_script(request)
+    if outcome.reply is not None or outcome.reroutes:
+        return outcome
+    return attrs.evolve(outcome, reply=block.check_content(request))
 
 
 def _limit_reply(error: MatchLimitError) -> Reply:
