@@ -60,7 +60,7 @@ PARTS = {
     "config.kinds": KINDS,
     "config.yaml": KINDS,
     # The loader imports these kinds, so they do not import the compiler.
-    "config.extensions": f"{KINDS} config.validation config.model {PROTOCOL} policy",
+    "config.extensions": f"{KINDS} config.validation config.model {PROTOCOL} policy net.http",
     "config.model": f"{MODEL} {LANGUAGES} certs.acme.snapshot net.http net.protobuf",
     "config.validation": f"{MODEL} {LANGUAGES} certs.local.names net.http",
     "config.documents": f"{MODEL} certs.local.names",
@@ -72,7 +72,7 @@ PARTS = {
     "capture.docker": f"{PROTOCOL} capture config.documents config.model net net.http",
     "proxy": f"{EXCHANGE} policy telemetry certs net.protobuf",
     "proxy.health": "protocol.snapshot net net.http net.grpc net.protobuf net.clients",
-    "envoy": "protocol.snapshot policy telemetry telemetry.cel certs net.protobuf net.clients",
+    "envoy": "protocol.snapshot policy telemetry telemetry.cel certs net.http net.protobuf net.clients",
     "envoy.patches": "protocol.snapshot envoy net.http",
     "envoy.runtime": f"{PROTOCOL} envoy envoy.patches proxy policy request telemetry certs net net.http net.grpc net.protobuf net.clients",
     "control.kubernetes.injection": "protocol.messages config.kinds config.yaml",
@@ -384,6 +384,22 @@ def test_the_sidecar_path_loads_nothing_heavy(trees: dict[Path, ast.Module]) -> 
         and not (target == "asyncio" and path.match("policy/adapters/thread*.py"))
     ]
     assert heavy == []
+
+
+RUNS_REQUESTS = ("meshd.policy.chain.", "meshd.policy.plan.", "meshd.proxy.http.router.", "meshd.proxy.compiler.")
+DRY_RUN = {"meshd.analysis.explain.routing", "meshd.analysis.explain.walk"}
+
+
+def test_only_the_dry_run_builds_routers_and_filters(trees: dict[Path, ast.Module]) -> None:
+    others = {name_of(path): tree for path, tree in trees.items() if name_of(path) not in DRY_RUN}
+    builders = [
+        f"{name}:{line}"
+        for name, tree in others.items()
+        if name.startswith("meshd.analysis.")
+        for line, imported in imports(tree)
+        if f"{imported}.".startswith(RUNS_REQUESTS)
+    ]
+    assert builders == [], "send the request through analysis/explain/hops.py or walk.py"
 
 
 def test_a_sidecar_creates_its_sockets_in_its_own_network() -> None:

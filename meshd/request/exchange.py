@@ -177,6 +177,21 @@ class RouteRewrite:
 
 
 @attrs.frozen
+class RouteFinder:
+    """The state of a request in a dry run. ``find`` sets its route, as ``ProxyExchange.find_route`` does."""
+
+    find: Callable[[], None]
+
+
+@attrs.frozen
+class ListenerFacts:
+    """The state of a request in a dry run: what a proxy reads from its listener."""
+
+    called_port: int
+    has_policies: bool
+
+
+@attrs.frozen
 class ReadsResponse:
     """The state of a request whose response a policy reads or changes. Envoy shows its supervisor only these responses."""
 
@@ -437,6 +452,38 @@ class Exchange:
 
     def update_route(self) -> None:
         """Select the route now, because a filter has set ``reroute``. Without a proxy, the caller of the filters does it."""
+        finder = self.get_state(RouteFinder)
+        if finder is not None:
+            self.select_route_again(finder.find)
+
+    def select_route_again(self, find_route: Callable[[], None]) -> None:
+        """Select the route without the changes of the present one. The changes of later filters count."""
+        self.reroute = False
+        rewrite = self.get_state(RouteRewrite)
+        if rewrite is None:
+            find_route()
+            return
+        head = self.request
+        route = self.route
+        virtual_host = self.virtual_host
+        authority = head.authority
+        target = head.target
+        path, separator, query = target.partition(b"?")
+        if path == rewrite.target.partition(b"?")[0]:
+            if rewrite.routed_target is None:
+                return
+            head.target = rewrite.routed_target
+            if target != rewrite.target:
+                head.target = head.path + separator + query
+        if authority == rewrite.authority:
+            head.authority = rewrite.routed_authority
+        find_route()
+        if self.route is route and self.virtual_host == virtual_host:
+            head.authority = authority
+            head.target = target
+        else:
+            # The new route makes its own changes.
+            self.pop_state(RouteRewrite)
 
     def enter_new_route(self) -> Awaitable[Response]:
         """Run the filters and the action of the route from ``update_route``. A filter calls this instead of ``next``."""
@@ -454,7 +501,8 @@ class Exchange:
 
     def has_policies(self) -> bool:
         """Whether the listener has filters, which have checked the normalized path."""
-        return True
+        facts = self.get_state(ListenerFacts)
+        return facts is None or facts.has_policies
 
     def request_trailers(self) -> Headers | None:
         """The trailers of the request, after ``hold_body`` has returned the whole body."""
@@ -466,7 +514,8 @@ class Exchange:
 
     def called_port(self) -> int:
         """The port that the client has called. The Service of a gateway can translate it to another one."""
-        return self.connection.destination_port
+        facts = self.get_state(ListenerFacts)
+        return self.connection.destination_port if facts is None else facts.called_port
 
     def tls_info(self) -> TlsInfo | None:
         """The TLS handshake with the client; None without TLS."""
