@@ -100,10 +100,11 @@ function changes({ changes: all = [], findings = [] }) {
 }
 
 /** The text of `meshd diff --traffic`. The ID of the example leads to the recorded request. */
-function effect({ text, failing = 0, silent = [], unknown: found = [] }) {
+function effect({ text, data, failing = 0, silent = [], unknown: found = [] }) {
   const reasons = found.map(({ missing, hint }) => ({ missing, hint: withCommand(hint, "meshd apply") }));
+  const { differences = [] } = JSON.parse(data || "{}");
   const details = [
-    text.split("\n").map((line) => h("p", {}, linked(line))),
+    text.split("\n").map((line) => h("p", {}, linked(line, differences))),
     silent.length > 0 && partial(`Some proxies of ${silent.join(", ")} do not report their requests, so this preview omits them.`),
   ];
   if (failing) return h("section.card.finding.bad", {}, h("h2", {}, "Some successful requests would fail"), details, unknownReasons(reasons));
@@ -111,7 +112,12 @@ function effect({ text, failing = 0, silent = [], unknown: found = [] }) {
   return h("section.card.finding.good", {}, h("h2", {}, "No successful request would fail"), details);
 }
 
-function linked(line) {
+/** The link names the kind of call, because other proxies may keep other calls with the same ID for longer. */
+function linked(line, differences) {
   const [, before, id] = /^(.*) \[([^\]\s]+)\]$/.exec(line) ?? [null, line, ""];
-  return [prose(before), id && [" ", h("a", { href: address.link(["requests", id]) }, "Example")]];
+  if (!id) return prose(before);
+  const calls = differences.filter(({ example }) => example === id);
+  const call = calls.find(({ path }) => before.split(/,? /).includes(path)) ?? calls[0];
+  const hop = call?.path.startsWith("/") ? `${call.method} ${call.path}` : "";
+  return [prose(before), " ", h("a", { href: address.link(["requests", id], { hop }) }, "Example")];
 }

@@ -117,7 +117,7 @@ const requestPage = (id, hop = address.get("hop")) => ({
     if (answer.ids.length > 1) return several(id, answer);
     const reasons = missingRecords(answer);
     return [
-      answer.hops.length ? hopDetails(answer, reasons, hop) : forgotten(id, answer, reasons),
+      answer.hops.length ? hopDetails(answer, reasons, answer.chosen) : forgotten(id, answer, reasons),
       answer.others > 0 && h("p.hint", { "data-key": "others" }, "Other requests have the same ID. ", h("a", { href: address.link(["requests", id]) }, "Show all hops with this ID")),
     ];
   },

@@ -15,6 +15,7 @@ from meshd.protocol.messages.evaluation import TrafficRequest, TrafficResponse
 from meshd.protocol.messages.operator import ChangeResponse, ObjectChange, SentText
 from meshd.protocol.messages.proxy import read
 from tests.control.console.fake import FakeControl
+from tests.control.console.meshes import REQUESTS, seen
 from tests.control.console.pages import settle
 from tests.support.builders.documents import documents
 from tests.support.builders.traffic import GET, SERVICES, policy
@@ -45,7 +46,6 @@ def test_the_effect_of_a_change(look: Open, control: FakeControl, size: tuple[in
     page.get_by_text("created").wait_for()
     line = "100 would get 403: page → reviews GET /reviews/*, AuthorizationPolicy default/reviews (strict.yaml:"
     assert line in page.locator(".finding").inner_text()
-    assert page.get_by_role("link", name="Example").get_attribute("href") == "#/requests/88875c58"
     page.clock.resume()
     assert accessibility_violations(page) == []
     assert page.evaluate("document.documentElement.scrollWidth") <= size[0]
@@ -68,6 +68,23 @@ def test_problems_of_a_change(look: Open, control: FakeControl) -> None:
     page.get_by_role("button", name="Preview").click()
     page.get_by_text("Some proxies of old.example do not report their requests").wait_for()
     page.get_by_role("heading", name="No successful request would fail").wait_for()
+
+
+@pytest.mark.parametrize("is_kept", [True, False])
+def test_an_example_leads_to_a_call_of_its_kind(look: Open, control: FakeControl, is_kept: bool) -> None:
+    other = seen("page", "inbound", 1.0, id="88875c58", path="/page")
+    example = seen("reviews", "inbound", 1.0, id="88875c58", path="/reviews/7")
+    proxies = [other, example] if is_kept else [other]
+    control.answers["/debug/requests"] = (200, REQUESTS | {"silent": 0, "proxies": proxies})
+    control.answers["/debug/traffic"] = (200, evaluated)
+    page = look("preview")
+    page.get_by_label("New or changed resources").fill(policy("[]"))
+    page.get_by_role("button", name="Preview").click()
+    page.get_by_role("link", name="Example").click()
+    if is_kept:
+        assert "/reviews/7" in page.locator(".hops [aria-current]").inner_text()
+    else:
+        page.get_by_text("No proxy has a record of this request").wait_for()
 
 
 def test_a_changed_text_loses_the_name_of_its_file(look: Open, control: FakeControl) -> None:

@@ -17,6 +17,7 @@ from meshd.protocol.messages.graph import NOT_SENT
 from meshd.protocol.messages.recorder import MAX_TAP_REQUESTS, ProxyTapResult, RecordedRequest, TapRequest, TapResponse
 from meshd.telemetry.calls.facts import flag_meaning, hop_facts, request_line, status_text
 from meshd.telemetry.calls.hops import Hop, HopNode, build_tree, group_by_request, has_failed
+from meshd.telemetry.calls.paths import fold_path
 from meshd.telemetry.calls.summary import level_of, summarize_request
 
 MAX_LISTED_IDS: Final = 20
@@ -113,13 +114,16 @@ def request_path(response: TapResponse, prefix: str, hop_key: str = "") -> dict[
     Args:
         response: The records that a search for the prefix has found.
         prefix: The beginning of an ID.
-        hop_key: The key of a row. It selects one request, because a client can use the same ID for several.
+        hop_key: The key of a row, or a kind of call such as ``GET /orders/*``.
+            It selects one request, because a client can use the same ID for several.
     """
     by_id = group_by_request(_hops(response), prefix)
     ids = list(by_id)
     found = by_id[ids[0]] if len(ids) == 1 else []
+    hop_key = _key_of_call(found, hop_key) or hop_key
     hops = _same_request(found, hop_key) if hop_key else found
     page = {"ids": ids[:MAX_LISTED_IDS], "hops": [], "others": len(found) - len(hops), **_missing_records(response)}
+    page["chosen"] = hop_key
     if len(ids) > MAX_LISTED_IDS:
         page["more"] = True
     if hops:
@@ -130,6 +134,12 @@ def request_path(response: TapResponse, prefix: str, hop_key: str = "") -> dict[
             for node in summary.nodes
         ]
     return page
+
+
+def _key_of_call(hops: Sequence[Hop], call: str) -> str:
+    """Return the key of a hop with a method and a folded path, if possible at the server; "" if there is none."""
+    matching = [hop for hop in hops if f"{hop.record.method} {fold_path(hop.record.path)}" == call]
+    return _key(max(matching, key=lambda hop: (hop.record.is_inbound, hop.record.ended))) if matching else ""
 
 
 def _same_request(hops: Sequence[Hop], hop_key: str) -> list[Hop]:
