@@ -10,6 +10,7 @@ from pathlib import Path
 import attrs
 import typer
 
+from meshd.analysis.analyzers.meshd.protections import BYPASS_CODES
 from meshd.analysis.sites.listing import COLUMNS, listen_ports_of, other_routes, site_rows
 from meshd.certs.acme.records import WAITING
 from meshd.certs.local.names import is_own_machine
@@ -39,6 +40,7 @@ from meshd.errors import ConfigError, MeshdError
 from meshd.htpasswd import entry_problem
 from meshd.protocol.messages.health import ERROR
 from meshd.protocol.messages.operator import (
+    CONTROL_PLANE,
     ChangeRequest,
     ChangeResponse,
     FindingRow,
@@ -181,7 +183,7 @@ class Change:
 
 
 def report(change: Change, plan: Plan, destination: Destination, version: str, timeout: float) -> bool:
-    """Print what a published site still needs. Returns False if it does not work. Without a version, do not wait."""
+    """Print what a published site still needs. False if it fails or is bypassed. Without a version, do not wait."""
     site = plan.site
     assert site is not None
     if _lacks_https(site, plan) and not change.planner.has_acme:
@@ -193,7 +195,10 @@ def report(change: Change, plan: Plan, destination: Destination, version: str, t
         return True
     resources = _awaited_names(plan)
     progress = wait_for_version(change.control, WaitRequest(version, resources=tuple(resources)), timeout)
-    problems = list(_gateway_problems(change, plan, progress))
+    errors = _errors(change.control, plan, progress)
+    bypasses = [f"{error.origin}: {error.message}" for error in errors if error.code in BYPASS_CODES]
+    problems = list(_gateway_problems(change, progress))
+    problems += (f"{error.origin}: {error.message}" for error in errors if error.code not in BYPASS_CODES)
     has_own_port = site.server.port and not site.server.gateway
     if has_own_port and set(problems) - {_no_gateway(change)}:
         example = f"{'https' if site.https else 'http'}://{site.host}:PORT{site.path}"
@@ -207,14 +212,21 @@ def report(change: Change, plan: Plan, destination: Destination, version: str, t
     if site.server.files is not None and not problems:
         problems += _file_problems(nodes, site.server.files)
     problems += _service_problems(nodes, destination)
-    for problem in problems:
+    for problem in (*problems, *bypasses):
         print_message("\n".join(map(printable, problem.splitlines())))
     url = site_url(site, listen_ports_of(nodes))
     if is_own_machine(site.host):
         print_message(f"{site.host} responds only to clients of the gateway's machine")
-    _check_no_proxy_missing(progress, url, problems)
-    print_message(f"{url} is published, but does not work yet" if problems else f"{url} is published")
-    return not problems
+    _check_no_proxy_missing(progress, url, [*problems, *bypasses])
+    print_message(_summary(url, works=not problems, is_bypassed=bool(bypasses)))
+    return not (problems or bypasses)
+
+
+def _summary(url: str, *, works: bool, is_bypassed: bool) -> str:
+    faults = [] if works else ["does not work yet"]
+    if is_bypassed:
+        faults.append("requests can bypass a protection")
+    return f"{url} is published, but {', and '.join(faults)}" if faults else f"{url} is published"
 
 
 def _lacks_https(site: Site, plan: Plan) -> bool:
@@ -255,7 +267,7 @@ def _check_no_proxy_missing(progress: WaitResponse, url: str, problems: Collecti
         raise UnknownResult(reasons, f"{url} is published")
 
 
-def _gateway_problems(change: Change, plan: Plan, progress: WaitResponse) -> Iterator[str]:
+def _gateway_problems(change: Change, progress: WaitResponse) -> Iterator[str]:
     control = change.control
     nodes = send_request(control, NodesResponse, "nodes")
     if any(each.endswith(f": {_SELECTOR}") for each in nodes.unserved):
@@ -265,10 +277,13 @@ def _gateway_problems(change: Change, plan: Plan, progress: WaitResponse) -> Ite
         if each.name in gateways:
             yield f"the gateway {each.name} does not run the change: {each.reason or each.status}"
     yield from (f"{part.proxy}: {part.problem}; {part.hint}" for part in progress.missing if part.is_certain)
-    names = _written_names(plan)
-    for finding in send_request(control, tuple[FindingRow, ...], "findings?wait=1"):
-        if finding.origin in names and finding.level == "Error":
-            yield f"{finding.origin}: {finding.message}"
+
+
+def _errors(control: str, plan: Plan, progress: WaitResponse) -> list[FindingRow]:
+    """Those of the written resources, and those of other protections that the site bypasses."""
+    names = _written_names(plan) | {part.resource for part in progress.rejected if part.proxy == CONTROL_PLANE}
+    findings = send_request(control, tuple[FindingRow, ...], "findings?wait=1")
+    return [finding for finding in findings if finding.origin in names and finding.level == "Error"]
 
 
 def _certificate_problems(control: str, host: str, timeout: float, resources: Collection[str]) -> Iterator[str]:

@@ -148,7 +148,7 @@ def publish(
 
     If the control plane has --acme, a public host gets HTTPS and a redirect to it. With https://, a name such as
     shop.localhost gets a certificate from meshd's local CA. The command writes resources for this host only, and `meshd
-    unpublish` removes them. Exit code 1: nothing was changed, or the site is published but does not work yet. The
+    unpublish` removes them. Exit code 1: nothing was changed, or the site is published but fails or is bypassed. The
     output says what is missing.
 
     Example: meshd publish shop shop.example.com --password admin --password-path /admin

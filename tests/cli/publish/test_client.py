@@ -11,7 +11,7 @@ from meshd.cli.publish.client import Change, report
 from meshd.cli.publish.plan import Plan
 from meshd.config.documents.publish import Destination, Site
 from meshd.errors import StartError
-from meshd.protocol.messages.operator import ObjectName
+from meshd.protocol.messages.operator import CONTROL_PLANE, ObjectName
 from tests.support.fakes.console import Console, ConsoleHandler
 
 OBJECTS = "/debug/objects?for=sites"
@@ -94,3 +94,25 @@ def test_only_a_site_without_https_gets_advice_about_acme(console: Console, caps
     change = Change.read(console.url, dry_run=True, force=False)
     report(change, Plan((), site=Site("shop.example.com", https=https)), Destination("shop", 80), "", 0)
     assert ("has no HTTPS" in capsys.readouterr().err) is not https
+
+
+@pytest.mark.parametrize(
+    ("code", "origin", "summary"),
+    [
+        ("MD0262", "Password edge/a", "is published, but requests can bypass a protection"),
+        ("MD0262", "Password edge/opened-by-the-site", "is published, but requests can bypass a protection"),
+        ("MD0262", "Password edge/other", "is published"),
+        ("IST0106", "Password edge/a", "is published, but does not work yet"),
+    ],
+)
+def test_the_summary_says_what_is_wrong(console: Console, capsys, code: str, origin: str, summary: str) -> None:
+    rejected = [{"proxy": CONTROL_PLANE, "resource": "Password edge/opened-by-the-site", "problem": "a"}]
+    findings = [{"code": code, "level": "Error", "message": "the cause", "origin": origin}]
+    console.answers[OBJECTS] = (200, b'{"version": "1"}')
+    console.answers["/debug/wait"] = (200, json.dumps({"version": "1", "done": True, "rejected": rejected}).encode())
+    console.answers["/debug/findings"] = (200, json.dumps(findings).encode())
+    plan = Plan(({"kind": "Password", "metadata": {"namespace": "edge", "name": "a"}},), site=Site("a.test"))
+    is_done = report(Change.read(console.url, dry_run=False, force=False), plan, Destination("shop", 80), "1", 0)
+    messages = capsys.readouterr().err
+    assert messages.endswith(f"http://a.test/ {summary}\n")
+    assert is_done == (summary == "is published") == ("the cause" not in messages)
