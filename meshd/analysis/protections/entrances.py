@@ -8,29 +8,44 @@ from __future__ import annotations
 
 from collections.abc import Collection, Hashable, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
-from typing import Final
+from itertools import product
+from typing import Final, NamedTuple
 
 import attrs
 
 from meshd.analysis.protections.effects import ANY_LABEL, Effect, effects_of, sample_request
+from meshd.analysis.protections.examples import match_examples
 from meshd.config.compiler import servers
 from meshd.config.compiler.gateway import BoundRules, GatewayListeners, compile_listeners, route_table
 from meshd.config.compiler.http import ConnectionSettings
 from meshd.config.compiler.inbound import PASSTHROUGH_PORT, ChainBuilder, served_ports
+from meshd.config.compiler.passwords import inherits_passwords
 from meshd.config.compiler.policies.authn import ports_with_mode
 from meshd.config.compiler.snapshot import compile_inbound_policies
 from meshd.config.compiler.view import ProxyView
-from meshd.config.model.hosts import NameIndex, specificity
+from meshd.config.model.hosts import NameIndex, covers, specificity
 from meshd.grouping import grouped
 from meshd.protocol.snapshot.filters import FilterSpec
 from meshd.protocol.snapshot.listener import FilterChain
 from meshd.protocol.snapshot.matches import MatchKind
-from meshd.protocol.snapshot.route import Forward, VirtualHost
+from meshd.protocol.snapshot.matching import compile_string
+from meshd.protocol.snapshot.names import ClusterName, parse_cluster_name
+from meshd.protocol.snapshot.route import Forward, Route, VirtualHost
 
 HTTP: Final = "HTTP"
 PASSTHROUGH: Final = "TLS passthrough"
 UNDECLARED_PORT: Final = 65535
 """Stands for the port 0 of an entrance in a sample request."""
+
+
+class ServiceRoute(NamedTuple):
+    """One destination of a gateway's route, with a host whose requests the route can get."""
+
+    entrance: Entrance
+    host: str
+    route: Route
+    forward: Forward
+    cluster: ClusterName
 
 
 @attrs.frozen(eq=False)
@@ -73,6 +88,33 @@ class Entrance:
         return self.port, tuple((route.origin.resource, route.match, route.action) for route in routes)
 
     @cached_property
+    def service_routes(self) -> list[ServiceRoute]:
+        """Its routes to services. One with a condition for the host is listed for an example of each such host."""
+        found = []
+        for route in self.virtual_host.routes if self.virtual_host else ():
+            if not isinstance(route.action, Forward):
+                continue
+            hosts = [self.sample_host]
+            if route.match.authority is not None:
+                examples = [*hosts, *match_examples(route.match.authority, ANY_LABEL)]
+                matching = (host for host in examples if compile_string(route.match.authority)(host.encode()))
+                hosts = [host for host in dict.fromkeys(matching) if covers(self.host, host.partition(":")[0])]
+            clusters = filter(None, (parse_cluster_name(target.cluster) for target in route.action.clusters))
+            for cluster, host in product(clusters, hosts):
+                if cluster.port.isdecimal():
+                    found.append(ServiceRoute(self, host, route, route.action, cluster))
+        return found
+
+    def routes_for(self, host: str) -> list[ServiceRoute]:
+        """Its routes to services for one host."""
+        named = self._routes_by_host.get(host, ())
+        return [*named, *(general._replace(host=host) for general in self._routes_by_host.get("", ()))]
+
+    @cached_property
+    def _routes_by_host(self) -> Mapping[str, list[ServiceRoute]]:
+        return grouped((found.host if found.route.match.authority else "", found) for found in self.service_routes)
+
+    @cached_property
     def open_effects(self) -> list[Effect]:
         """Its ALLOW rules for all callers."""
         return [effect for listed in self.effects.values() for effect in listed if effect.admits_everyone]
@@ -108,6 +150,8 @@ class CompiledProxy:
     """For a sidecar with declared ports that also captures all others."""
     gateways: frozenset[str] = frozenset()
     """The Gateways that it serves."""
+    inheriting_routes: frozenset[str] = frozenset()
+    """The resources whose routes get the Password of a published site with the same service."""
 
     @cached_property
     def opaque(self) -> list[Entrance]:
@@ -134,6 +178,18 @@ class CompiledProxy:
     @cached_property
     def _by_routes(self) -> Mapping[Hashable, list[Entrance]]:
         return grouped((entrance.routes_key, entrance) for entrance in self.entrances if entrance.virtual_host)
+
+    @cached_property
+    def routes_by_service(self) -> Mapping[tuple[str, str], list[ServiceRoute]]:
+        """The routes of a gateway, by the host and the port of their destination."""
+        routes = (found for entrance in self.entrances for found in entrance.service_routes)
+        return grouped(((found.cluster.host, found.cluster.port), found) for found in routes)
+
+    @cached_property
+    def logins(self) -> Mapping[Entrance, list[Effect]]:
+        """The effects that admit only known clients, by each entrance of a gateway at which they apply."""
+        effects = (effect for listed in self.effects.values() for effect in listed if effect.requires_login)
+        return grouped((entrance, effect) for effect in effects for entrance, _ in self.covered_at_gateway(effect))
 
     def with_same_routes(self, entrance: Entrance) -> list[Entrance]:
         """All names of a site. An Ingress or an HTTPRoute has a virtual host for each."""
@@ -242,7 +298,8 @@ def _compile_gateway(view: ProxyView, builder: _EntranceBuilder) -> CompiledProx
             elif chain.http is not None and (name := chain.http.route_table) not in tables:
                 tables.add(name)
                 entrances += http_entrances(common, route_table(rules, name, compiled.tables[name]).virtual_hosts)
-    return CompiledProxy(entrances, _target_ports(view), gateways=compiled.gateways)
+    inheriting = frozenset(str(routes) for routes in view.mesh.virtual_services if inherits_passwords(routes))
+    return CompiledProxy(entrances, _target_ports(view), gateways=compiled.gateways, inheriting_routes=inheriting)
 
 
 def http_entrances(common: Entrance, virtual_hosts: Sequence[VirtualHost]) -> Iterator[Entrance]:

@@ -14,6 +14,7 @@ from meshd.analysis.analyzers.typos import Names
 from meshd.analysis.protections.coverage import Coverage, Evidence, KnownProxy, Policy, has_targets
 from meshd.analysis.protections.effects import ANY_LABEL, Effect
 from meshd.analysis.protections.entrances import PASSTHROUGH, Entrance, is_incidental
+from meshd.analysis.protections.routes import OpenRoute, find_open_routes, is_exempt
 from meshd.analysis.protections.selectors import MAX_COMPARED_NAMES
 from meshd.config.compiler.policies.authn import effective_mtls_mode, peer_authentications_for
 from meshd.config.compiler.policies.authz import NEVER_MATCHING_RULE
@@ -22,7 +23,7 @@ from meshd.config.extensions.registry import ACCESS_KINDS
 from meshd.config.kinds.problems import ANY_RESOURCE, ANY_ROUTE, MissingTarget, Problem
 from meshd.config.kinds.security import Action, AuthorizationPolicy, MutualTLSMode, PeerAuthentication
 from meshd.config.model.resource import selector_labels
-from meshd.config.yaml.annotations import SERVICE_ANNOTATION
+from meshd.config.yaml.annotations import OWN_PASSWORD_ANNOTATION, SERVICE_ANNOTATION
 from meshd.proxy.upstream.inbound import CALLED_HOST
 from meshd.text import first_names
 
@@ -215,6 +216,7 @@ class GapCheck:
             sites = {entrance.routes_key: entrance for entrance in covered}
             for entrance in sites.values():
                 yield from self._other_names(proxy, entrance, covered)
+        yield from map(self._open_route, find_open_routes(self._coverage, self._policy, compiled))
         for other in self._coverage.gateways:
             if other not in self._proxies and other.evidence is not Evidence.ASSUMED:
                 yield from self._other_gateway(proxy, other, covered)
@@ -231,11 +233,27 @@ class GapCheck:
             if twin.host == "*" and SERVICE_ANNOTATION in self._policy.annotations:
                 # Such a Password also covers the routes for all hosts.
                 continue
+            if all(is_exempt(self._coverage, name, twin.sample_host, "/") for name in _route_resources(twin)):
+                continue
             if not self._is_protected(proxy, twin, twin.sample_host):
                 name = "any other host" if twin.host == "*" else twin.host
                 yield _open_way(
                     f"{proxy} has the same routes for {name}; add it to the scope, or remove it there", twin
                 )
+
+    def _open_route(self, route: OpenRoute) -> Problem:
+        host = route.host.replace(ANY_LABEL, "*")
+        way = (
+            f"{route.resource} leads {host}{route.path.replace(ANY_LABEL, '*')} to a protected page of {route.service}"
+        )
+        if SERVICE_ANNOTATION in self._policy.annotations:
+            # meshd has written this policy.
+            hint = (
+                f'give it a Password; if it is meant to be public, annotate it with {OWN_PASSWORD_ANNOTATION}: "{host}"'
+            )
+        else:
+            hint = f"add {host} to the scope; if it is meant to be public, add it to notHosts"
+        return attrs.evolve(_open_way(f"{way}; {hint}"), opened_by=(route.resource,))
 
     def _other_gateway(self, proxy: KnownProxy, other: KnownProxy, covered: Iterable[Entrance]) -> Iterator[Problem]:
         compiled = self._coverage.compile(other)
@@ -292,8 +310,12 @@ def _nowhere(cause: str, missing: MissingTarget | None = None) -> Problem:
 
 def _open_way(way: str, entrance: Entrance | None = None) -> Problem:
     problem = UNPROTECTED_WAY.problem(_SPEC, f"requests can bypass this policy: {way}")
-    routes = entrance.virtual_host.routes if entrance and entrance.virtual_host else ()
-    return attrs.evolve(problem, opened_by=tuple(dict.fromkeys(route.origin.resource for route in routes)))
+    return attrs.evolve(problem, opened_by=_route_resources(entrance) if entrance else ())
+
+
+def _route_resources(entrance: Entrance) -> tuple[str, ...]:
+    routes = entrance.virtual_host.routes if entrance.virtual_host else ()
+    return tuple(dict.fromkeys(route.origin.resource for route in routes))
 
 
 def _needs_http(proxy: KnownProxy, entrance: Entrance) -> Problem:

@@ -96,10 +96,13 @@ def _extensions(view: ProxyView, filters: Iterable[FilterSpec]) -> Iterable[tupl
     return enumerate(sorted(extensions, key=lambda each: -_shortest_path(each.rule)))
 
 
+def inherits_passwords(rule: NamedResource[VirtualService]) -> bool:
+    """Whether its routes get the passwords of the published sites of their services, unless they are exempt."""
+    return rule.is_generated or PUBLISHED_ANNOTATION in rule.annotations or "*" in rule.resource.hosts
+
+
 def _routes(rules: Iterable[NamedResource[VirtualService]]) -> Iterator[_Route]:
-    for rule in rules:
-        if not (rule.is_generated or PUBLISHED_ANNOTATION in rule.annotations or "*" in rule.resource.hosts):
-            continue
+    for rule in filter(inherits_passwords, rules):
         exempt = rule.annotations.get(OWN_PASSWORD_ANNOTATION, "").split()
         for position, http in enumerate(rule.resource.http):
             site = _site_of(rule, http)

@@ -9,7 +9,7 @@ PUBLISHED_ANNOTATION = "meshd.dev/published"
 SERVICE_ANNOTATION = "meshd.dev/service"
 """On a Password: ``SERVICE[:PORT][/PREFIX]``, whose other routes it covers. Its own site strips the prefix."""
 OWN_PASSWORD_ANNOTATION = "meshd.dev/own-password"  # noqa: S105 - the name of an annotation
-"""On a VirtualService of ``meshd publish``: each ``HOST[/PATH]`` that the passwords of other sites do not cover."""
+"""On the resource of a route: each ``HOST[/PATH]`` that the passwords of other sites do not cover."""
 REDIRECT_CODE_ANNOTATION = "meshd.dev/https-redirect-code"
 """On a Gateway: the status for ``httpsRedirect``. After Istio's 301, clients repeat a POST as a GET."""
 

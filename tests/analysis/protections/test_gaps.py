@@ -36,7 +36,7 @@ from tests.support.mesh.proxies import GATEWAY, SIDECAR
 WEB = app_service("web", "{name: http, port: 80}, {name: tcp-db, port: 5432}")
 DATABASE = app_service("db", "{name: tcp, port: 5432}")
 SHOP = http_gateway("a") + route_to("shop", "shop.example.com", "web", gateway="a", port=80)
-BLOG = route_to("blog", "blog.example.com", "web", gateway="a", port=80)
+BLOG = route_to("blog", "blog.example.com", "blog", gateway="a", port=80)
 VERSIONS = deployment("v1", "app: web, version: v1") + deployment("v2", "app: web, version: v2")
 TIER = deployment("db", "app: db, tier: a") + deployment("web", "app: web, tier: a")
 TARGET = "targetRefs: [{group: gateway.networking.k8s.io, kind: Gateway, name: a}]"
@@ -114,6 +114,10 @@ CASES = {
     ),
     "only TCP": (app_policy("Password", "db", USERS), "MD0261"),
     "other site": (SHOP + BLOG + at_gateway("shop.example.com"), ""),
+    "other site of the service": (
+        SHOP + route_to("b", "b.test", "web", gateway="a", port=80) + at_gateway("shop.example.com"),
+        "MD0262",
+    ),
     "future host": (SHOP + BLOG + at_gateway("shop.example.com, wiki.example.com"), ""),
     "second host misspelt": (SHOP + BLOG + at_gateway("shop.example.com, blog.exmaple.com"), "MD0260"),
     "wildcard scope": (SHOP + at_gateway("'*.example.com'"), ""),
@@ -145,7 +149,8 @@ CASES = {
         "MD0262",
     ),
     "other name of an Ingress": (ingress(shop="/", www="/") + at_gateway("shop.example.com"), "MD0262"),
-    "other site of an Ingress": (ingress(shop="/", www="/static") + at_gateway("shop.example.com"), ""),
+    "other site of an Ingress": (ingress(shop="/admin", www="/static") + at_gateway("shop.example.com"), ""),
+    "part of the site of an Ingress": (ingress(shop="/", www="/static") + at_gateway("shop.example.com"), "MD0262"),
     "second limit": (SHOP + second_limit("hosts: [shop.example.com], methods: [POST]"), ""),
     "method of a second limit": (SHOP + second_limit("methods: [post]"), "MD0260"),
     "host of a second limit": (SHOP + second_limit("hosts: [shpo.example.com]"), "MD0260"),

@@ -56,8 +56,8 @@ UNPROTECTED_WAY: Final = Code(
     "MD0262",
     "UnprotectedWay",
     Level.WARNING,
-    "A security policy is in force, but another host name, gateway, workload or port serves the same requests without "
-    "one of its kind. In a running mesh, this is an error for a policy that decides about access.",
+    "A security policy is in force, but another host name, route, gateway, workload or port serves the same requests "
+    "without one of its kind. In a running mesh, this is an error for a policy that decides about access.",
     "Widen the scope or the selector, or close the port. If the difference is intended, suppress the finding with an annotation.",
 )
 OPEN_TO_EVERYONE: Final = Code(
