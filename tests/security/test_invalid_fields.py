@@ -25,12 +25,18 @@ from meshd.config.documents.repair import field_types, plain_type
 from meshd.config.documents.source import SourceSet, read_entries, uncertain_files
 from meshd.config.extensions.registry import ACCESS_KINDS, KINDS
 from meshd.config.kinds.fields import Map
+from meshd.config.kinds.gateway_api.gateway import GatewayClass
 from meshd.config.kinds.mesh.config import MeshConfig
 from meshd.config.kinds.registry import GATEWAY_API, MIXER, SECURITY
 from meshd.config.model.findings import SUBSTITUTE_IN_FORCE
+from meshd.config.model.gateway_api.own_proxies import GatewayDeployments
+from meshd.config.model.gateway_api.status.conditions import OWN_CONTROLLER
+from meshd.config.model.gateway_api.status.evaluation import resource_statuses
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
+from meshd.config.model.unsupported.invalid import describe_substitute
 from meshd.config.yaml.document import Document, Path, format_path
+from meshd.control.kubernetes.gateways.plan import used_documents
 from meshd.protocol.snapshot.matches import Direction
 from tests.support.builders.compiled import GATEWAY
 from tests.support.builders.documents import LOADER, documents
@@ -143,6 +149,23 @@ SIDECAR = {"scope": "workloadSelector", "kind": "Sidecar"}
 UNKNOWN_HOST = sent("http://unknown.test/")
 LABELS = "workloadSelector: {labels: {app: web}}"
 TLS = "tls: {mode: SIMPLE, sni: pay.test, subjectAltNames: [pay.test]}"
+CATCH_ALL = ANY_HOST.replace("hosts: [a.test]", "hosts: ['*']")
+LISTENERS = (
+    "[{name: a, port: 80, protocol: HTTP, hostname: a.test}, {name: b, port: 443, protocol: HTTPS, hostname: a.test,"
+    " tls: {certificateRefs: [{name: a}], options: {gateway.istio.io/tls-terminate-mode: MUTUAL}}}]"
+)
+PARENT = "{gatewayClassName: istio, allowedListeners: {namespaces: {from: Same}}, listeners: [{name: a, port: 81, protocol: HTTP}]}"
+AT_LISTENERS = {
+    "protected": (visited("http://a.test/"), visited("https://a.test/")),
+    "uncovered": (visited("http://a.test/", OTHER_GATEWAY),),
+    "scope": "gatewayClassName addresses parentRef name namespace listeners port hostname",
+}
+
+
+def redirect_at(kind: str, name: str = "example") -> str:
+    rule = "{filters: [{type: RequestRedirect, requestRedirect: {scheme: https}}]}"
+    return resource("HTTPRoute", "https", f"{{parentRefs: [{{kind: {kind}, name: {name}}}], rules: [{rule}]}}")
+
 
 EXAMPLES = {
     "allow": Example("AuthorizationPolicy", f"{{{SELECTOR}, action: ALLOW, rules: [{{to: [{{operation: {{paths: [/a]}}}}]}}]}}", **INBOUND),
@@ -189,6 +212,18 @@ EXAMPLES = {
         "{selector: {istio: ingressgateway}, servers: [{port: {number: 443, name: a, protocol: HTTPS}, hosts: [a.test], tls: {mode: MUTUAL, credentialName: a}}]}",
         (visited("https://a.test/"),), (visited("http://a.test/", OTHER_GATEWAY),), "selector servers port number hosts bind", ANY_HOST,
     ),
+    "listeners": Example(
+        "Gateway", f"{{gatewayClassName: istio, listeners: {LISTENERS}}}", **AT_LISTENERS, api=GATEWAY_API_V1,
+        context=CATCH_ALL + redirect_at("Gateway"),
+    ),
+    "listener set": Example(
+        "ListenerSet", f"{{parentRef: {{name: parent}}, listeners: {LISTENERS}}}", **AT_LISTENERS, api=GATEWAY_API_V1,
+        context=CATCH_ALL + redirect_at("ListenerSet") + resource("Gateway", "parent", PARENT, api=GATEWAY_API_V1),
+    ),
+    "parent of a listener set": Example(
+        "Gateway", PARENT, **(AT_LISTENERS | {"scope": f"{AT_LISTENERS['scope']} allowedListeners namespaces from"}), api=GATEWAY_API_V1,
+        context=CATCH_ALL + redirect_at("ListenerSet", "set") + resource("ListenerSet", "set", f"{{parentRef: {{name: example}}, listeners: {LISTENERS}}}", api=GATEWAY_API_V1),
+    ),
     "refusing route": Example(
         "VirtualService", f"{{hosts: [pay.test], exportTo: [.], http: [{{match: [{{uri: {{prefix: /admin}}}}], directResponse: {{status: 403}}}}, {{{TO_PAY}}}]}}",
         (sent("http://pay.test/admin"),), OUTBOUND["uncovered"], "hosts gateways http directResponse status",
@@ -220,9 +255,6 @@ EXAMPLES = {
         context=resource("AuthorizationPolicy", "none", "{}", namespace="root"),
     ),
 }  # fmt: skip
-
-WITHOUT_EXAMPLE = {(GATEWAY_API, "Gateway"), (GATEWAY_API, "ListenerSet")}
-"""They have no substitute, which could start proxies with a public address. They serve no route while invalid."""
 
 
 # The mistakes.
@@ -417,7 +449,7 @@ def test_each_kind_that_can_protect_has_an_example() -> None:
         ACCESS_KINDS
     )
     covered = {(each.manifest({})["apiVersion"].rpartition("/")[0], each.kind) for each in EXAMPLES.values()}
-    assert protecting - covered == WITHOUT_EXAMPLE
+    assert protecting <= covered
 
 
 @pytest.mark.parametrize("fields", ["trafficPolicy: {loadBalancer: simple}", "subsets: [{name: simple, lables: {}}]"])
@@ -425,3 +457,28 @@ def test_an_invalid_rule_without_tls_closes_nothing(fields: str) -> None:
     invalid = yaml.safe_load(resource("DestinationRule", "pay", f"{{host: pay.test, {fields}}}").removesuffix("---\n"))
     assert is_invalid(invalid)
     assert in_force(invalid)[0] == ()
+
+
+@pytest.mark.parametrize(
+    ("listeners", "words"),
+    [
+        ("{name: a, port: 80, protocol: HTTP, hostname: a.test}", ""),
+        (
+            "{name: a, port: 80, protocol: HTTP}, {name: b, port: 443, protocol: HTTPS, hostname: a.test}",
+            "it serves no route; port 443 accepts no client for a.test, port 80 only redirects to HTTPS for a.test",
+        ),
+    ],
+    ids=["plaintext", "TLS"],
+)
+def test_invalid_listeners_close_only_their_hosts_with_tls(listeners: str, words: str) -> None:
+    spec = yaml.safe_load(f"{{gatewayClassName: meshd, listeners: [{listeners}], zzz: 1}}")
+    others = (visited("http://b.test/"), visited("https://b.test/"))
+    example = Example("Gateway", "", (visited("http://a.test/"),), others, context=CATCH_ALL, api=GATEWAY_API_V1)
+    substitutes, _ = in_force(example.manifest(spec))
+    assert "".join(map(describe_substitute, substitutes)) == words
+    own = Outcome.REFUSED if words else Outcome.PLAINTEXT
+    assert outcomes(example, substitutes) == (own, Outcome.PLAINTEXT, Outcome.PLAINTEXT)
+    owner = Document.of(GatewayClass(OWN_CONTROLLER), "meshd")
+    statuses = resource_statuses((owner, *substitutes), Mesh.of(substitutes), {}, GatewayDeployments(enabled=True))
+    assert len(statuses) == 1, "with a status, it would get proxies with a public address"
+    assert used_documents(substitutes) == ()

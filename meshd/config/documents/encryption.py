@@ -8,18 +8,22 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping
+from itertools import product
 from typing import Any, Final
 
 from meshd.config.documents.repair import UNREADABLE, as_meant, field_types
-from meshd.config.kinds.gateway_api.gateway import BackendTLSPolicy
+from meshd.config.kinds.gateway_api.gateway import BackendTLSPolicy, ListenerSet
+from meshd.config.kinds.gateway_api.gateway import Gateway as KubernetesGateway
 from meshd.config.kinds.networking.destination_rule import DestinationRule
 from meshd.config.kinds.networking.entries import ServiceEntry
 from meshd.config.kinds.networking.proxies import Gateway
 from meshd.config.kinds.problems import Problem, any_error
 from meshd.config.kinds.registry import CORE, NETWORKING
+from meshd.config.model.gateway_api.tls import TERMINATE_MODE
 from meshd.config.model.hosts import is_ip
-from meshd.config.model.unsupported.invalid import NOBODY
+from meshd.config.model.resource import NOBODY
 from meshd.config.validation import fields
+from meshd.config.validation.gateway_fields import check_gateway_host
 from meshd.config.validation.selectors import check_export_to
 from meshd.config.yaml.document import Path
 
@@ -29,6 +33,7 @@ _PRIVATE: Final = (".",)
 _TLS_MODE: Final = re.compile(r"(?i)'mode': \[?'(?:simple|mutual|istio_mutual)'")
 """Finds it in the ``repr`` of plain data, at any depth."""
 _TLS_PROTOCOLS: Final = frozenset({"HTTPS", "TLS"})
+_HTTPS_PORT: Final = 443
 _TARGET_GROUPS: Final = {"Service": CORE, "ServiceEntry": NETWORKING}
 _URL_PARTS: Final = re.compile(r"^[a-z]+://|:[0-9]+(?:/.*)?$|/$")
 _CLOSED_POLICY: Final = {"tls": {"mode": "SIMPLE", "sni": NOBODY, "subjectAltNames": [NOBODY]}}
@@ -157,3 +162,68 @@ def _closed_server(server: Spec, index: int) -> Spec | None:
         protocol, tls = "HTTPS", {"mode": "ISTIO_MUTUAL", "subjectAltNames": [NOBODY]}
     closed_port = {"number": port["number"], "name": f"invalid-{index}", "protocol": protocol}
     return {"port": closed_port, "hosts": hosts, "bind": bind, "tls": tls}
+
+
+def listener_substitutes(spec: Spec, _paths: set[Path]) -> Iterator[Spec]:
+    """For a Gateway of the Gateway API that may ask for TLS: its listeners, which ``gateway_api/listeners.py`` closes.
+
+    Otherwise, a less specific listener of another Gateway would get their requests.
+    """
+    meant = as_meant(spec, KubernetesGateway)
+    listeners = _closed_listeners(meant)
+    # Its ListenerSets may ask for TLS, and are closed only if it exists.
+    allowed = meant.get("allowedListeners")
+    if not (allowed or (listeners and _has_tls_listener(meant))):
+        return
+    # These select the gateways that serve it.
+    services = [address for address in meant.get("addresses", ()) if address.get("type") == "Hostname"]
+    closed = {
+        "gatewayClassName": meant.get("gatewayClassName"),
+        "listeners": listeners,
+        "addresses": [{"type": "Hostname", "value": address.get("value")} for address in services],
+    }
+    yield {**closed, "allowedListeners": allowed}
+    yield {**closed, "allowedListeners": {"namespaces": {"from": "Same"}}}
+
+
+def listener_set_substitutes(spec: Spec, _paths: set[Path]) -> Iterator[Spec]:
+    """The same for a ListenerSet."""
+    meant = as_meant(spec, ListenerSet)
+    listeners = _closed_listeners(meant)
+    if listeners and _has_tls_listener(meant):
+        parent = {field: meant.get("parentRef", {}).get(field) for field in ("name", "namespace")}
+        yield {"parentRef": parent, "listeners": listeners}
+        yield {"parentRef": {"name": parent["name"]}, "listeners": listeners}
+
+
+def _has_tls_listener(meant: Spec) -> bool:
+    listeners = meant.get("listeners", ())
+    return any(
+        "tls" in listener or (listener.get("protocol") or "").upper() in _TLS_PROTOCOLS for listener in listeners
+    )
+
+
+def _closed_listeners(meant: Spec) -> list[Spec]:
+    places: dict[tuple[int, str | None], str] = {}
+    for listener in meant.get("listeners", ()):
+        port, protocol = listener.get("port"), (listener.get("protocol") or "").upper()
+        host = _host(listener["hostname"] or "").lower() if "hostname" in listener else None
+        if host == "*":
+            host = None
+        if not _is_port(port) or (host is not None and not (host and _is_valid(check_gateway_host(host, ())))):
+            continue
+        # At another port, HTTP with `tls` is rather Istio's way to write a redirect.
+        if protocol in _TLS_PROTOCOLS or ("tls" in listener and (protocol != "HTTP" or port == _HTTPS_PORT)):
+            places[port, host] = "HTTPS"
+        elif protocol not in {"TCP", "UDP"}:
+            places.setdefault((port, host), "HTTP")
+    # A listener for all hosts usually has the redirects for those with TLS.
+    tls_hosts = [host for (_, host), protocol in places.items() if protocol == "HTTPS"]
+    plain_ports = [port for (port, host), protocol in places.items() if protocol == "HTTP" and host is None]
+    for place in product(plain_ports, tls_hosts):
+        places.setdefault(place, "HTTP")
+    listeners: list[Spec] = []
+    for index, ((port, host), protocol) in enumerate(places.items()):
+        tls = {"tls": {"options": {TERMINATE_MODE: "ISTIO_MUTUAL"}}} if protocol == "HTTPS" else {}
+        listeners.append({"name": f"{index}.{NOBODY}", "port": port, "protocol": protocol, "hostname": host, **tls})
+    return listeners

@@ -22,6 +22,8 @@ from meshd.config.documents import egress, encryption
 from meshd.config.documents.repair import as_meant, texts_in, with_field_names
 from meshd.config.extensions.registry import ACCESS_KINDS
 from meshd.config.kinds.fields import FALSE, TRUE, Map, UntypedResource, freeze
+from meshd.config.kinds.gateway_api.gateway import Gateway as KubernetesGateway
+from meshd.config.kinds.gateway_api.gateway import ListenerSet
 from meshd.config.kinds.gateway_api.routes import GRPCRoute, HTTPRoute
 from meshd.config.kinds.kubernetes import ConfigMap
 from meshd.config.kinds.mesh.reader import NAME, NAMESPACE
@@ -67,7 +69,9 @@ MATCHES_NOTHING: Final = {"to": [{"operation": {"ports": ["0"]}}]}
 _SELECTOR_NAMES: Final = (*SELECTION_FIELDS, "matchLabels", "workloadLabels", "labels")
 _LENIENT_MODES: Final = ("UNSET", "PERMISSIVE", "DISABLE")
 _REFUSING_RULE: Final = re.compile(
-    r"'status': \[?'?[45][0-9][0-9]|'abort'|'[eE]xternalAuth'|'[eE]xtensionRef'|: \[?'(?:https|HTTPS)'|: \[?'?443\b"
+    r"'status': \[?'?[45][0-9][0-9]|'[eE]xternalAuth'|'[eE]xtensionRef'|: \[?'(?:https|HTTPS)'|: \[?'?443\b"
+    # An injected fault protects nothing, unless it forbids all requests.
+    r"|'abort': (?=.{0,80}\b40[13]\b)(?=.{0,80}\b100\b)"
 )
 """Finds a route that refuses requests or leads to TLS in the ``repr`` of plain data, whose structure may be wrong."""
 
@@ -139,7 +143,7 @@ def strictest_substitute(document: Document, plain: Mapping[str, Any]) -> Docume
         # Calls of an unknown host would pass through, without the TLS of its DestinationRule.
         empty = attrs.evolve(rule, resolution=Resolution.STATIC, endpoints=(), workloadSelector=None)
         return None if empty == rule else attrs.evolve(document, resource=empty, stands_in=True)
-    if isinstance(rule, Gateway):
+    if isinstance(rule, Gateway | KubernetesGateway | ListenerSet):
         # Its substitute would have the same ports and hosts, and so the same problem.
         return None
     if isinstance(rule, Sidecar) and (rule.egress or any(each.tls for each in rule.ingress)):
@@ -254,7 +258,11 @@ def _load_substitute(loader: Loader, loaded: LoadResult, spec: Spec) -> tuple[Do
     if error_paths or reloaded.document is None:
         return None, error_paths
     created = "" if loaded.without_resource is None else loaded.without_resource.creation_timestamp
-    return attrs.evolve(reloaded.document, stands_in=True, creation_timestamp=created), error_paths
+    substitute = attrs.evolve(reloaded.document, stands_in=True, creation_timestamp=created)
+    if isinstance(substitute.resource, KubernetesGateway) and (written := loaded.document or loaded.without_resource):
+        # These decide whether the shared gateways serve it.
+        substitute = attrs.evolve(substitute, annotations=written.annotations, status=written.status)
+    return substitute, error_paths
 
 
 def _fields(value: object) -> Mapping[str, Any]:
@@ -434,6 +442,8 @@ _ENCRYPTION_SUBSTITUTES: Final = {
     (NETWORKING, "DestinationRule"): encryption.rule_substitutes,
     (NETWORKING, "ServiceEntry"): encryption.entry_substitutes,
     (NETWORKING, "Gateway"): encryption.gateway_substitutes,
+    (GATEWAY_API, "Gateway"): encryption.listener_substitutes,
+    (GATEWAY_API, "ListenerSet"): encryption.listener_set_substitutes,
     (GATEWAY_API, "BackendTLSPolicy"): encryption.backend_substitutes,
 }
 _SUBSTITUTES: Final[Mapping[tuple[str, str], Callable[[Spec, set[Path]], Iterator[Spec]]]] = {

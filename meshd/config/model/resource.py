@@ -19,6 +19,9 @@ _Converted = TypeVar("_Converted")
 LAST_ROUTE: Final = "ingress-nginx default backend"
 """The name of the routes that come after those of all other resources for their host."""
 
+NOBODY: Final = "invalid-resource.invalid"
+"""The name that the TLS settings of a substitute require. No certificate has it (RFC 6761, section 6.4)."""
+
 
 @attrs.frozen
 class RuleAdditions:

@@ -76,7 +76,7 @@ from meshd.masking import has_hidden_secrets
 from meshd.text import printable, read_text, similar_names
 
 ENVELOPE = frozenset({"apiVersion", "kind", "metadata", "status"})
-ROUTE_AND_SETTINGS_KINDS = ("Gateway", "VirtualService", "HTTPRoute", "GRPCRoute", "ConfigMap")
+ROUTE_AND_SETTINGS_KINDS = ("Gateway", "ListenerSet", "VirtualService", "HTTPRoute", "GRPCRoute", "ConfigMap")
 """They get a substitute despite a wrong version or a misspelt name."""
 _API_VERSION = re.compile(r"[a-z0-9][a-z0-9.-]*/[a-z][a-z0-9-]*")
 _MESH_GROUPS = sorted({MESHD, *(kind.group for kind in KINDS if kind.group.endswith("istio.io"))})

@@ -11,7 +11,8 @@ from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.documents.substitute import strictest_substitute
 from meshd.config.documents.text import as_object
 from meshd.config.model.mesh import Mesh
-from meshd.config.model.unsupported.invalid import NOBODY, is_closed
+from meshd.config.model.resource import NOBODY
+from meshd.config.model.unsupported.invalid import is_closed
 from meshd.protocol.snapshot import encoder, packer
 from tests.robustness.teams.mutations import DOCUMENTS
 from tests.support.builders.documents import documents

@@ -20,18 +20,19 @@ from meshd.config.kinds.gateway_api.gateway import (
     FromNamespaces,
     GatewayClass,
     Listener,
+    ListenerSet,
     ListenersFrom,
     TLSMode,
 )
 from meshd.config.kinds.gateway_api.gateway import Gateway as KubernetesGateway
 from meshd.config.kinds.gateway_api.references import GROUP, LabelSelector, ParentReference
-from meshd.config.kinds.networking.proxies import Gateway, Port, Server, ServerTLSSettings
+from meshd.config.kinds.networking.proxies import Gateway, Port, Server, ServerTLSmode, ServerTLSSettings
 from meshd.config.model.gateway_api.annotations import GATEWAY_SERVICE, SERVICE_TYPE, SHARED_GATEWAY
 from meshd.config.model.gateway_api.backends import Grants
 from meshd.config.model.gateway_api.status.conditions import OWN_CONTROLLER, decided_own_proxies
 from meshd.config.model.gateway_api.tls import backend_certificate, tls_of
 from meshd.config.model.hosts import NameIndex, is_wildcard, overlaps, service_host
-from meshd.config.model.resource import NamedResource, ParentGateway
+from meshd.config.model.resource import NOBODY, NamedResource, ParentGateway
 from meshd.config.yaml.document import CLUSTER_PREFIX, Document, Key
 from meshd.grouping import grouped
 
@@ -320,12 +321,35 @@ def _gateway_listeners(
         has_tls = listener.protocol in {"HTTPS", "TLS"}
         if has_tls and listener.tls is None:
             continue
+        if is_substitute(gateway) or is_substitute(owner):
+            if closed := closed_tls(listener):
+                hosts_of_port = port_hosts[_shared_port(listener)]
+                yield GatewayListener(
+                    gateway, owner, index, frozenset(), closed, hosts_of_port, is_dedicated=is_dedicated
+                )
+            continue
         tls = tls_of(listener, owner, gateway, grants) if has_tls else None
         usable = listener.protocol in ROUTE_KINDS_BY_PROTOCOL and not (has_tls and tls is None)
         allowed = _allowed_namespaces(listener.allowedRoutes, owner.namespace, namespaces)
         yield GatewayListener(
             gateway, owner, index, allowed, tls, port_hosts[_shared_port(listener)], certificate, usable, is_dedicated
         )
+
+
+def is_substitute(document: Document) -> bool:
+    """Whether it takes the place of an invalid Gateway or ListenerSet. It gets no routes, proxies or status."""
+    if not (document.stands_in and isinstance(document.resource, KubernetesGateway | ListenerSet)):
+        return False
+    # A resource that has only lost an invalid name keeps its own listeners.
+    return all(listener.name.endswith(NOBODY) for listener in document.resource.listeners)
+
+
+def closed_tls(listener: Listener) -> ServerTLSSettings | None:
+    """The settings with which a listener of a substitute keeps its hosts from other listeners, and serves nobody."""
+    if listener.protocol in {"HTTPS", "TLS"}:
+        return ServerTLSSettings(mode=ServerTLSmode.ISTIO_MUTUAL, subjectAltNames=(NOBODY,))
+    # A redirect for all hosts would replace the routes of other Gateways.
+    return ServerTLSSettings(httpsRedirect=True) if listener.protocol == "HTTP" and listener.hostname else None
 
 
 def _allowed_namespaces(

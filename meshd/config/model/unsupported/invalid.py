@@ -11,15 +11,18 @@ from typing import Any, Final
 import attrs
 
 from meshd.config.kinds.fields import UntypedResource, look_up, look_up_list, look_up_map, look_up_port, look_up_text
-from meshd.config.kinds.gateway_api.gateway import BackendTLSPolicy
+from meshd.config.kinds.gateway_api.gateway import BackendTLSPolicy, ListenerSet
+from meshd.config.kinds.gateway_api.gateway import Gateway as KubernetesGateway
 from meshd.config.kinds.kubernetes import ConfigMap
 from meshd.config.kinds.mesh.config import MeshConfig, OutboundTrafficPolicyMode
 from meshd.config.kinds.networking.destination_rule import ClientTLSmode, ClientTLSSettings, DestinationRule
 from meshd.config.kinds.networking.entries import ServiceEntry
-from meshd.config.kinds.networking.proxies import Gateway
+from meshd.config.kinds.networking.proxies import Gateway, Port, Server
 from meshd.config.kinds.networking.virtual_service import VirtualService
 from meshd.config.kinds.registry import GATEWAY_API
 from meshd.config.kinds.security import Action, AuthorizationPolicy, PeerAuthentication
+from meshd.config.model.gateway_api.listeners import closed_tls, is_substitute
+from meshd.config.model.resource import NOBODY
 from meshd.config.model.unsupported.parts import (
     INBOUND,
     OUTBOUND,
@@ -35,8 +38,6 @@ from meshd.config.model.unsupported.targets import Targets
 from meshd.config.yaml.document import Document
 from meshd.text import first_names, printable
 
-NOBODY: Final = "invalid-resource.invalid"
-"""The name that the TLS settings of a substitute require. No certificate has it (RFC 6761, section 6.4)."""
 CLOSED_TLS: Final = ClientTLSSettings(ClientTLSmode.SIMPLE, subjectAltNames=(NOBODY,), sni=NOBODY)
 
 _MAX_NAMES: Final = 3
@@ -127,6 +128,8 @@ def describe_substitute(document: Document) -> str:
         return f"only its valid settings apply{refusal}"
     if isinstance(resource, DestinationRule | BackendTLSPolicy | ServiceEntry | Gateway):
         return printable(_describe_closed_hosts(resource)) or _VALID_PARTS
+    if isinstance(resource, KubernetesGateway | ListenerSet):
+        return printable(_describe_listeners(resource)) if is_substitute(document) else _VALID_PARTS
     if isinstance(resource, UntypedResource | ConfigMap):
         return "proxies deny every request that it might cover"
     return _describe_rules(document)
@@ -159,6 +162,17 @@ def _describe_servers(gateway: Gateway) -> str:
         action = "only redirects to HTTPS" if server.tls.httpsRedirect else "accepts no client"
         effects.append(f"port {server.port.number} {action} for {first_names(server.hosts, _MAX_NAMES)}")
     return first_names(effects, _MAX_NAMES)
+
+
+def _describe_listeners(owner: KubernetesGateway | ListenerSet) -> str:
+    servers = []
+    for listener in owner.listeners:
+        if tls := closed_tls(listener):
+            servers.append(Server(Port(listener.port, listener.protocol, ""), (listener.hostname or "*",), tls=tls))
+    effects = ["it serves no route", _describe_servers(Gateway(tuple(servers)))]
+    if isinstance(owner, KubernetesGateway) and owner.allowedListeners:
+        effects.append("its ListenerSets are closed too")
+    return "; ".join(filter(None, effects))
 
 
 def _describe_rules(document: Document) -> str:

@@ -10,7 +10,7 @@ import attrs
 from meshd.config.kinds.gateway_api.gateway import Listener
 from meshd.config.model.gateway_api.annotations import GATEWAY_NAME
 from meshd.config.model.gateway_api.infrastructure import CLASS_DEFAULTS, CLASS_DEFAULTS_NAMESPACE, is_deployed
-from meshd.config.model.gateway_api.listeners import merge_listener_sets, wants_shared_gateway
+from meshd.config.model.gateway_api.listeners import is_substitute, merge_listener_sets, wants_shared_gateway
 from meshd.config.model.gateway_api.own_proxies import BAD_PARAMETERS, DeploymentFault, GatewayName
 from meshd.config.model.gateway_api.status.conditions import OWN_CONTROLLER, condition_in_status, decided_own_proxies
 from meshd.config.yaml.document import Document
@@ -52,7 +52,7 @@ class DeploymentPlan:
 
 def used_documents(documents: Iterable[Document]) -> tuple[Document, ...]:
     """The resources on which the plan depends. Most changes in a cluster affect only other resources."""
-    return tuple(each for each in documents if each.kind in USED_KINDS)
+    return tuple(each for each in documents if each.kind in USED_KINDS and not is_substitute(each))
 
 
 def deployment_plan(documents: Iterable[Document], sidecar: Sidecar) -> DeploymentPlan:

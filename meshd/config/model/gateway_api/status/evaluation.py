@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import partial
+from itertools import filterfalse
 from typing import Any, Final
 
 import attrs
@@ -34,6 +35,7 @@ from meshd.config.model.gateway_api.listeners import (
     accepted_kinds,
     allows_listener_sets,
     gateway_of_listener_set,
+    is_substitute,
     merge_listener_sets,
 )
 from meshd.config.model.gateway_api.own_proxies import (
@@ -66,8 +68,8 @@ from meshd.config.model.gateway_api.tls import (
 )
 from meshd.config.model.hosts import overlaps, service_host
 from meshd.config.model.mesh import Mesh
+from meshd.config.model.resource import NOBODY
 from meshd.config.model.secrets import secret_at
-from meshd.config.model.unsupported.invalid import NOBODY
 from meshd.config.yaml.document import Document, Key
 from meshd.grouping import grouped
 
@@ -278,7 +280,7 @@ def resource_statuses(
     """
     kinds: dict[str, list[Document]] = {}
     others: dict[str, list[Document]] = {}
-    for document in documents:
+    for document in filterfalse(is_substitute, documents):
         (kinds if document.key.group == GATEWAY_API else others).setdefault(document.kind, []).append(document)
     classes = [each for each in kinds.get("GatewayClass", ()) if each.resource.controllerName == OWN_CONTROLLER]
     if not classes:
