@@ -94,6 +94,7 @@ def create_context(
         routes={**ca.joining.routes, **ca.published.routes},
         nodes=registry.nodes,
         refusal=lambda workload: "" if publisher.mesh is None else refusal_of(publisher.mesh, workload),
+        wait_ports_decided=pipeline.wait_ports_decided,
         services=registry.services,
         secrets=registry.secrets,
         check_secrets=None if access is None else partial(access.require, publisher),

@@ -29,6 +29,7 @@ from meshd.control.registry.status import Node
 from meshd.grouping import grouped
 from meshd.net.address import is_loopback
 from meshd.net.owners import Contained, Owner
+from meshd.protocol.messages.docker import BEHIND_PASSWORD
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.text import first_names
 
@@ -38,7 +39,15 @@ _PLAINTEXT = (
     "the sidecar accepts plaintext; set `mode: STRICT` in a PeerAuthentication, or on the gateway's machine use "
     "--inbound 127.0.0.1:PORT"
 )
+_OPENED_PORT = (
+    "the container accepts plaintext from other machines; remove the port from portLevelMtls, or set its mode to STRICT"
+)
 _OPEN_APPLICATION = "the application listens on the network; let it listen only on 127.0.0.1"
+
+
+def may_close_ports(mesh: Mesh) -> bool:
+    """Whether it has any resource that can ask for a login."""
+    return bool(mesh.extensions or mesh.authorization_policies)
 
 
 @attrs.define(eq=False)
@@ -53,7 +62,7 @@ class ContainerPorts:
         """The mesh in which the containers behind a gateway's protection refuse the plaintext of other machines."""
         workloads = self._nodes.endpoints
         has_containers = self._ports or any(workload.registration.ports for workload in workloads)
-        if not has_containers or not (mesh.extensions or mesh.authorization_policies):
+        if not has_containers or not may_close_ports(mesh):
             self._compiled, self._ports = None, frozenset()
             return mesh
         # A stopped container keeps its ports, so that its successor is never open.
@@ -102,7 +111,7 @@ def _bypass_finding(protection: Document, cause: str, ports: Sequence[tuple[Node
     names = sorted({f"port {port} of {node.full_name}" for node, port in ports})
     message = f"requests can bypass this policy at {first_names(names)}: {cause}"
     finding = Finding(UNPROTECTED_WAY.code, Level.ERROR, message, str(protection.key), protection.origin)
-    if cause != _PLAINTEXT or mesh is None:
+    if cause == _OPEN_APPLICATION or mesh is None:
         return finding
     deciding = (name for node, _ in ports for name in _peer_authentications(mesh, node.scope))
     return attrs.evolve(finding, opened_by=tuple(dict.fromkeys(deciding)))
@@ -119,7 +128,10 @@ def _open_places(
 ) -> Iterator[tuple[tuple[str, str], tuple[Node, int]]]:
     """Each protection that a sidecar leaves open, with the cause, and the port."""
     registration = node.workload.registration
-    if registration.ports or not registration.inbound_port:
+    if registration.ports:
+        yield from _open_container_ports(publisher, node, protected)
+        return
+    if not registration.inbound_port:
         return
     is_reachable = registration.anywhere or not is_loopback(registration.address)
     for port, path, name in protected:
@@ -130,6 +142,19 @@ def _open_places(
             yield (name, _PLAINTEXT), (node, port)
         if node.has_open_application:
             yield (name, _OPEN_APPLICATION), (node, registration.app_port)
+
+
+def _open_container_ports(
+    publisher: Publisher[Any, ProxyAttributes], node: Node, protected: Iterable[_Protected]
+) -> Iterator[tuple[tuple[str, str], tuple[Node, int]]]:
+    """``ContainerPorts`` has closed these ports, unless a PeerAuthentication opens them."""
+    if BEHIND_PASSWORD in node.scope.labels:
+        # Its agent reports this, and nobody could hide a finding about the Password of a label.
+        return
+    numbers = {port.inbound_port or port.number: port.number for port in node.workload.registration.ports}
+    for port, path, name in protected:
+        if port in numbers and admits_anybody(_halves(publisher, node), numbers[port], path):
+            yield (name, _OPENED_PORT), (node, numbers[port])
 
 
 def _halves(publisher: Publisher[Any, ProxyAttributes], node: Node) -> tuple[Snapshot, ...]:

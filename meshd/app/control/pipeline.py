@@ -26,7 +26,7 @@ from meshd.app.control.changes import (
 )
 from meshd.app.control.delayed import DelayedFindings
 from meshd.app.control.envoy import EnvoyWarnings
-from meshd.app.control.exposure import ContainerPorts
+from meshd.app.control.exposure import ContainerPorts, may_close_ports
 from meshd.app.control.kubernetes.remotes import SourceMetrics, Sources
 from meshd.app.control.kubernetes.store import open_remote_clusters
 from meshd.app.control.mesh_flags import FlagSettings
@@ -59,6 +59,7 @@ from meshd.control.sources.files import wait_until
 from meshd.control.sources.merger import SourceMerger
 from meshd.control.sources.sidecars import workloads
 from meshd.control.sources.sidecars.merge import SidecarMergeCache
+from meshd.control.sources.sidecars.workloads import Workload
 from meshd.control.sources.supervisor import State, Supervisor
 from meshd.control.staleness.copies import Copy
 from meshd.control.staleness.stamps import StoreVersion
@@ -128,6 +129,8 @@ class ConfigPipeline:
             self._publisher, self._nodes, self._analysis, deps.work, self._protections, misplaced
         )
         self._container_ports = ContainerPorts(self._nodes)
+        self._announced: trio.Event | None = None
+        """``Nodes.changed`` when the merger last got the registrations. Each change replaces that event."""
         sources = self._open_sources(startup, (*state.registries, ProxySource(self._nodes)))
         self._merger, self.supervisor = sources.merger, sources.supervisor
         self.remotes = open_remote_clusters(settings, deps, sources, startup.pod_events)
@@ -174,6 +177,8 @@ class ConfigPipeline:
 
     def _accept(self, incoming: SourceSet) -> None:
         self.remotes.accept(incoming)
+        if incoming.name == REGISTRATIONS:
+            self._announced = self._nodes.changed
         if incoming.name == self.store.source.name:
             self._read_version.update(self._merger.changed_documents(incoming.name))
             self._stale_reason = incoming.stale
@@ -186,6 +191,17 @@ class ConfigPipeline:
         """Wait until all that the store holds now is published."""
         if self.store.files is not None:
             await self.store.files.catch_up()
+        await self._wait_merged()
+
+    async def wait_ports_decided(self, workload: Workload) -> None:
+        """Wait until a new container's registration is published, if a gateway's protection may then close its ports."""
+        mesh, announced = self._publisher.mesh, self._announced
+        if mesh is None or not (workload.registration.ports and may_close_ports(mesh)):
+            return
+        await wait_until(lambda: self._announced is not announced or announced is self._nodes.changed)
+        await self._wait_merged()
+
+    async def _wait_merged(self) -> None:
         # Other sources may never leave the merger idle.
         before = self._merged
         await wait_until(lambda: not self._merger.pending or self._merged is not before)

@@ -109,6 +109,8 @@ class ApiContext:
     intercepts: Intercepts
     refusal: Callable[[Workload], str]
     """Returns why a registering workload cannot be an endpoint of the services that select it, "" if it can."""
+    wait_ports_decided: Callable[[Workload], Awaitable[None]]
+    """Precedes a proxy's first configuration, which would otherwise leave a container's protected port open."""
     services: ServiceMemory
     secrets: SecretLookup
     check_secrets: SecretCheck | None

@@ -115,6 +115,7 @@ class ControlApi:
             check_secrets=context.check_secrets,
             limits=context.limits.polls,
             refusal=context.refusal,
+            wait_ports_decided=context.wait_ports_decided,
             record=context.audit.write,
             calls=context.calls.header,
             may_send_bundle=context.authority.may_send_bundle,

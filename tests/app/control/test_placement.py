@@ -5,6 +5,7 @@ from __future__ import annotations
 import attrs
 import pytest
 
+from meshd.analysis.protections.exposure import admits_anybody
 from meshd.analysis.protections.placement import find_misplaced
 from meshd.config.documents.hold import RouteHold
 from meshd.config.documents.source import Hold, SourceSet, read_entries
@@ -49,7 +50,7 @@ async def statuses(gateway):
     return [(await gateway.call(f"GET http://{host}/")).status for host in ("a.test", "b.test")]
 
 
-async def start_container(mesh, namespace, name, *sites, ports=(ContainerPort(8080),), claimed_at=None):
+async def start_container(mesh, namespace, name, *sites, ports=(ContainerPort(8080),), claimed_at=None, pause=1):
     nodes = mesh.control.components.nodes
     nodes.sites.allows = lambda *_: True
     since = claimed_at or mesh.wall_clock()
@@ -59,7 +60,8 @@ async def start_container(mesh, namespace, name, *sites, ports=(ContainerPort(80
     workload = attrs.evolve(container(name, *sites, ports=ports), namespace=namespace)
     key = NodeKey(f"spiffe://cluster.local/ns/{namespace}/sa/{name}", name)
     node = nodes.register(key, workload, "cluster.local", 0)
-    await mesh.sleep(1)
+    if pause:
+        await mesh.sleep(pause)
     return node
 
 
@@ -170,6 +172,31 @@ async def test_a_container_behind_a_protection_refuses_other_machines(mesh, name
     mesh.store.put("a.yaml", PUBLIC + site("b.test", service="web", port=8080))
     await mesh.sleep(2)
     assert closed_ports() == set()
+
+
+@pytest.mark.fast_sample(1)
+@pytest.mark.parametrize("has_label", [False, True], ids=["route", "label"])
+async def test_the_first_configuration_of_a_container_has_its_port_closed(mesh, has_label):
+    routes = "" if has_label else PUBLIC + site("b.test", service="web", port=8080)
+    mesh.store.put("a.yaml", routes + password())
+    await mesh.sleep(2)
+    node = await start_container(mesh, "default", "web", *(["b.test"] if has_label else []), pause=0)
+    components = mesh.control.components
+    assert admits_anybody(components.publisher.current(node.scope).halves, 8080, "/"), "there is no need to wait"
+    await components.api_context.wait_ports_decided(node.workload)
+    await components.publisher.catch_up([node.scope])
+    assert not admits_anybody(components.publisher.current(node.scope).halves, 8080, "/")
+
+
+@pytest.mark.slow
+async def test_a_container_port_that_a_policy_opens_again_is_an_error(mesh):
+    opened = app_policy("PeerAuthentication", "web", "portLevelMtls: {8080: {mode: PERMISSIVE}}")
+    mesh.gateway()
+    await start_container(mesh, "default", "web")
+    for policy, errors in (("", set()), (opened, {("MD0262", "Password istio-system/login")})):
+        mesh.store.put("a.yaml", PUBLIC + site("b.test", service="web", port=8080) + password() + policy)
+        await mesh.sleep(3)
+        assert await errors_of(mesh) == errors
 
 
 @pytest.mark.parametrize(("cluster", "held"), [(None, {"a", "b"}), ("", {"a"})], ids=["directory", "cluster"])

@@ -26,6 +26,10 @@ from meshd.protocol.messages.calls import ComparedNames
 from tests.support.builders.instances import activity_of, inventory_of
 
 
+async def _no_wait(_workload: object) -> None:
+    await trio.lowlevel.checkpoint()
+
+
 def make_nodes(wall_clock, **given) -> Nodes:
     """A registry that stores nothing, and accepts every service."""
     defaults = {
@@ -99,6 +103,7 @@ def make_api_context(state, wall_clock, *, containers=None, **given) -> ApiConte
         "limits": ApiLimits(),
         "store": "",
         "refusal": lambda _workload: "",
+        "wait_ports_decided": _no_wait,
         "secrets": lambda _scope, _name: None,
         "services": ServiceMemory(state / "services.json"),
         "graph": CallReports(),

@@ -148,6 +148,7 @@ class ProxyApi:
     _secrets: SecretLookup
     _limits: PollLimits
     _refusal: Callable[[Workload], str]
+    _wait_ports_decided: Callable[[Workload], Awaitable[None]]
     _record: Callable[..., None]
     _check_secrets: SecretCheck | None
     _calls: Callable[[], bytes]
@@ -262,6 +263,8 @@ class ProxyApi:
             if not self._publisher.generation and not (status.applied and self._needs_bundle(node)):
                 # The control plane has just started. A short delay is better than an error and a retry.
                 await self._wait_change(node, frozenset(), self._limits.start_wait)
+            if not status.applied:
+                await self._wait_ports_decided(node.workload)
             if status.applied and not node.sent_bundle:
                 await self._wait_registrations(node, versions)
             scope = node.scope
