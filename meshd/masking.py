@@ -124,8 +124,17 @@ _READABLE: Final = re.compile(
     | (?=[A-Za-z][a-z]{0,3}(?<=[aeiouyAEIOUY])) [A-Za-z][a-z]{2,}+      # a word in camel case
     | (?:By|Id|To|Of|In|On|Or|Is) (?![a-z]) | [_-]"""
 )
+RARE_PAIRS: Final = (
+    "[JQZjqz][b-df-hj-np-tv-y]|[b-df-hj-np-tv-z][jq]|[Qq][aeio]",
+    "[VXvx][bdf-hj-nq-sv-z]|[bdf-hkmpw][vxz]",
+    "[FHKWfhkw][cfgkp]|[Yy][hkqy]|[IUiu][hjwy]",
+)
+"""Letters that hardly follow each other in English words. Each expression is short enough for Envoy."""
+_RARE_PAIR: Final = re.compile("|".join(RARE_PAIRS))
 MIN_RANDOM_CHARACTERS: Final = 8
-"""Characters outside of words. With this, 94 % of random texts of 15 letters and digits count, and 99 % from 20 on."""
+"""Characters outside of words. With this, 98 % of random texts of 15 letters and digits count, and 99.9 % from 20 on."""
+MIN_UNREADABLE_CHARACTERS: Final = 3
+"""With fewer, rare pairs do not count: a slug may be in any language."""
 MAX_JUDGED_LENGTH: Final = 256
 """Only so much of a long text is examined. Longer paths are not cached."""
 
@@ -171,6 +180,9 @@ def _has_escaped_secret(segment: str) -> bool:
 def _is_random(text: str) -> bool:
     """Whether small and capital letters alternate as they do not in names."""
     count = len(_READABLE.sub("", text))
+    if count >= MIN_UNREADABLE_CHARACTERS:
+        # By chance, a part of a random text has the form of a word.
+        count += 2 * len(_RARE_PAIR.findall(text))
     return count >= MIN_RANDOM_CHARACTERS and 3 * count >= len(text)
 
 

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import base64
 import json
 import random
+import string
 import time
 from urllib.parse import quote
 
@@ -31,6 +31,7 @@ from meshd.masking import (
     mask_url,
     secrets_in,
 )
+from meshd.proxy.downstream.refusals import read_request_line
 from meshd.telemetry.calls.paths import fold_path
 from meshd.text import may_have_secret
 from tests.support.builders.secrets import PATHS, PUBLIC_PATHS, markers_in
@@ -303,8 +304,8 @@ def test_an_ordinary_path_stays(path: str) -> None:
 
 def test_nearly_all_random_tokens_are_recognized() -> None:
     generator = random.Random(0)
-    tokens = [base64.urlsafe_b64encode(generator.randbytes(18)).decode() for _ in range(500)]
-    assert sum(token in mask_paths(f"/a/{token}") for token in tokens) <= 5
+    tokens = ["".join(generator.choices(string.ascii_letters + string.digits, k=20)) for _ in range(1000)]
+    assert sum(token in mask_paths(f"/a/{token}") for token in tokens) <= 2
 
 
 def test_the_url_of_an_issuer_stays_in_the_configuration() -> None:
@@ -351,3 +352,8 @@ def test_the_users_of_a_password_keep_only_their_names():
 @pytest.mark.parametrize("mask", [HIDDEN, CHANGED])
 def test_each_mask_in_a_resource_is_found(mask):
     assert has_hidden_secrets({"spec": {"values": [mask]}})
+
+
+def test_the_record_of_a_refused_request_has_no_password_in_its_host():
+    head = read_request_line(b"CONNECT ann:hush@a.test:80 HTTP/1.1\r\nhost: ann:hu/@sh@a.test\r\n\r\n")
+    assert (head.target, head.authority) == (b"***@a.test:80", b"***@a.test")

@@ -8,9 +8,10 @@ path needs two of them.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from itertools import permutations
 from typing import Final
 
-from meshd.masking import ASSET_ENDINGS, MASK, NAME_ENDINGS, NAME_PARTS, PATH_WORDS, is_secret_name
+from meshd.masking import ASSET_ENDINGS, MASK, NAME_ENDINGS, NAME_PARTS, PATH_WORDS, RARE_PAIRS, is_secret_name
 from meshd.telemetry.logs.operators import PATH_HEADERS, PUBLIC_HEADERS
 from meshd.text import MIN_TOKEN_LENGTH
 
@@ -21,6 +22,7 @@ _MAPS: Final = {
     **dict.fromkeys(("RESP", "RESPONSE_HEADER"), "response.headers"),
     **dict.fromkeys(("TRAILER", "RESPONSE_TRAILER"), "response.trailers"),
 }
+_HOST_HEADERS: Final = frozenset({":authority", "host"})
 _PATH_SOURCES: Final = {"PATH": ":path", "ORIG": "x-envoy-original-path"}
 
 
@@ -49,9 +51,26 @@ _CREDENTIAL_FORMS: Final = r"eyJ|//[^/]*@|(?i:bearer|basic) |#\C*="
 # These also find a path in a parameter, whose slashes are escaped.
 _SLASH: Final = r"(?:/|\x252f)"
 _MAY_HAVE_TOKEN: Final = rf"[-0-9A-z]{{{MIN_TOKEN_LENGTH}}}"
-_ALTERNATION: Final = r"(?:[A-Z][a-z][A-Z\d]|[a-z][A-Z][A-Z\d]|\d[a-z]+[A-Z]|[A-Z]\d+[a-z])[-0-9A-Z_a-z]*"
+_IN_SEGMENT: Final = r"(?:^[^?]*[/#]|\x252[fF]|=/|#)[^/?&]*"
+_REST: Final = "[-0-9A-Z_a-z]*"
+_ALTERNATION: Final = r"(?:[A-Z][a-z][A-Z\d]|[a-z][A-Z][A-Z\d]|\d[a-z]+[A-Z]|[A-Z]\d+[a-z])"
 """A change between small letters, capitals and digits that words do not have. RE2 cannot count them, so two decide."""
-_RANDOM: Final = rf"(?:^[^?]*[/#]|\x252[fF]|=/|#)[^/?&]*{_ALTERNATION}{_ALTERNATION}"
+_RANDOM: Final = f"{_IN_SEGMENT}{_ALTERNATION}{_REST}{_ALTERNATION}{_REST}"
+_INNER_DIGITS: Final = r"[a-z]\d+[a-z]|\d[A-Z]+\d|[A-Z]\d+[A-Z]{2}|\d[a-z]+\d"
+_RARE_CAPITALS: Final = r"[JQZ][A-Z\d]|[A-Z\d][JQZ]|[A-Z]{2}[a-z]{1,2}[A-Z\d_-]"
+_MIXED_CASE: Final = f"[a-z]{_REST}[A-Z]|[A-Z]{_REST}[a-z]"
+"""Spares slugs and UUIDs the next expressions."""
+_RANDOM_NAMES: Final = (
+    rf"{_RANDOM}\.",
+    # Without a hyphen between them, the digits are not those of a UUID.
+    rf"{_IN_SEGMENT}(?:[a-z][A-Z]|[A-Z]{{2}}[a-z])[0-9A-Za-z]*(?:{_INNER_DIGITS})",
+    *(
+        f"{_IN_SEGMENT}(?:{first}){_REST}(?:{second})"
+        for sign in (_INNER_DIGITS, _RARE_CAPITALS, *RARE_PAIRS[:2])
+        for first, second in permutations((_ALTERNATION, sign))
+    ),
+)
+"""The name of a file, or a text with one alternation and another sign of chance. An asset may have these."""
 _TOKENS: Final = (
     rf"{_RANDOM}(?:[^.\w-]|$)",
     r"[^A-Za-z]eyJ|meshd(?:op)?1\.|\d(?::|\x253A)AA",
@@ -77,8 +96,9 @@ def _matches_any(value: str, patterns: Sequence[str]) -> str:
 
 
 def _has_secret_path(value: str) -> str:
-    is_random_file = rf"{value}.matches(r'{_RANDOM}\.') && !{value}.matches(r'{_ASSET}')"
-    has_token = f"{value}.matches(r'{_MAY_HAVE_TOKEN}') && ({_matches_any(value, _TOKENS)} || {is_random_file})"
+    is_random_name = f"{value}.matches(r'{_MIXED_CASE}') && ({_matches_any(value, _RANDOM_NAMES)})"
+    is_random_name += f" && !{value}.matches(r'{_ASSET}')"
+    has_token = f"{value}.matches(r'{_MAY_HAVE_TOKEN}') && ({_matches_any(value, _TOKENS)} || {is_random_name})"
     has_parameter = f"{value}.matches(r'{_PATH_PARAMETER}')"
     return f"{has_token} && !{value}.matches(r'{_GRPC_METHOD}') || {has_parameter} && ({_matches_any(value, _SECRET_PATH_PARAMETERS)})"
 
@@ -93,6 +113,9 @@ def masked_expression(operator: str, argument: str) -> str:
     names = argument.lower().split("?", 1)
     if operator == "REQ_WITHOUT_QUERY":
         operator = "REQ"
+    if _MAPS.get(operator) == "request.headers" and _HOST_HEADERS.issuperset(names):
+        # meshd's own proxy refuses such a request, and masks its record.
+        return rf"request.host.contains('@') ? re.extract(request.host, r'(@[^@]*)$', r'{MASK}\1') : request.host"
     if operator not in _MAPS or PUBLIC_HEADERS.issuperset(names) or not set(argument).isdisjoint("'\\"):
         return ""
     headers = _MAPS[operator]

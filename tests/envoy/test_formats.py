@@ -38,9 +38,11 @@ def test_the_query_of_another_header_is_refused() -> None:
 
 def test_logs() -> None:
     left = []
-    made = log_format('{"a": "%MESHD_REASON%", "b": "%REQ_WITHOUT_QUERY(host)% %VIRTUAL_HOST_NAME%"}', left.append)
+    made = log_format(
+        '{"a": "%MESHD_REASON%", "b": "%REQ_WITHOUT_QUERY(user-agent)% %VIRTUAL_HOST_NAME%"}', left.append
+    )
     reason = reply_operator("reason", "RESPONSE_CODE_DETAILS")
-    assert made == f'{{"a": "{reason}", "b": "%REQ_WITHOUT_QUERY(host)% {HOST}"}}'
+    assert made == f'{{"a": "{reason}", "b": "%REQ_WITHOUT_QUERY(user-agent)% {HOST}"}}'
     assert ["%MESHD_REASON%" in difference.problem for difference in left] == [True]
     assert [each["name"] for each in formatters(made, "%CEL(request.path)%")] == [
         "envoy.formatter.req_without_query",

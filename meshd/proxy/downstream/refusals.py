@@ -58,8 +58,16 @@ def read_request_line(data: bytes) -> RequestHead:
         return RequestHead(_UNKNOWN, _UNKNOWN)
     method, target, version = match.groups()
     hosts = _HOST.findall(data)
-    authority = hosts[0] if len(hosts) == 1 else b""
+    authority = _without_user(hosts[0]) if len(hosts) == 1 else b""
+    if method == b"CONNECT":
+        target = _without_user(target)
     return RequestHead(method, target[:MAX_TARGET_LENGTH], authority, version=(version or b"HTTP/1.1").decode())
+
+
+def _without_user(host: bytes) -> bytes:
+    """A valid request has no user and password in its host, so the logs and the recorder do not look for them."""
+    _, separator, rest = host.rpartition(b"@")
+    return b"***@" + rest if separator else host
 
 
 def record_connection(

@@ -49,6 +49,7 @@ PATHS = (
     "/reset/MQ/c7x2-hush4e1b9d3f7a5c2e8b6d/",
     "/resize/https%3A%2F%2Fshop.test%2Fa%3Fsig%3Dhushsigned",
     "/verify-email/hush5b2d8f4a6c0e3f9a1c7e",
+    "/files/hushJpaJOYMiQuoae2jlaagu",
 )
 PUBLIC_PATHS = (
     "/orders/123e4567-e89b-12d3-a456-426614174000/items/1234567890123456",
@@ -58,6 +59,8 @@ PUBLIC_PATHS = (
     "/shop/commit/3f9a1c7e5b2d8f4a6c0e3f9a1c7e5b2d8f4a6c0e",
     "/shop.v1.CheckoutService/ListOAuth2ClientsByUser",
     "/map;lat=48;lon=11",
+    "/wiki/Grzegorz_Brzeczyszczykiewicz",
+    "/userProfile-123e4567-e89b-12d3-a456-426614174000/123E4567-E89B-12D3-A456-426614174000",
 )
 """They look a little like secrets, and must stay searchable."""
 HEADERS = {
