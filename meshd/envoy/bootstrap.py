@@ -22,7 +22,7 @@ Envoy's default of 100 rejects many useful expressions.
 SUPERVISOR_TIMEOUT: Final = 10
 """Seconds for the supervisor to answer a ping. Then the requests that wait for its decision get 503."""
 OWNER_ONLY: Final = 0o600
-_FORWARDED_MARK: Final = {"level": 0, "name": 24, "int_value": 1, "state": "STATE_PREBIND"}
+FORWARDED_MARK: Final = {"level": 0, "name": 24, "int_value": 1, "state": "STATE_PREBIND"}
 """``IP_BIND_ADDRESS_NO_PORT``, which ``mark_forwarded`` in ``net/linux.py`` sets in meshd's own proxy."""
 _RUNTIME: Final = {
     "re2.max_program_size.error_level": MAX_REGEX_SIZE,
@@ -88,7 +88,7 @@ def bootstrap(
         },
     }
     if marks_sockets:
-        result["cluster_manager"] = {"upstream_bind_config": {"socket_options": [_FORWARDED_MARK]}}
+        result["cluster_manager"] = {"upstream_bind_config": {"socket_options": [FORWARDED_MARK]}}
     if limits.connections or limits.memory:
         result["overload_manager"] = _overload_manager(limits)
     return result

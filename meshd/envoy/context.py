@@ -129,6 +129,8 @@ class TranslationContext:
     """The trusted domains and the bans."""
     caches: Mapping[str, Json] = attrs.field(factory=dict)
     """The DNS cache of clusters for unknown hosts (``envoy/filters/forward_proxy.py``)."""
+    checks_users: bool = False
+    """Whether the supervisor decides who may use the outbound and bound ports (``envoy/filters/outbound.py``)."""
 
     @cached_property
     def hashing(self) -> Mapping[str, Hashing]:

@@ -22,6 +22,8 @@ from meshd.envoy.filters.delegation import reads_source_workload
 from meshd.envoy.filters.error_pages import local_reply_config, page_filters, page_mark_filters
 from meshd.envoy.filters.ext_authz import route_authorizer_filters
 from meshd.envoy.filters.forward_proxy import CLUSTER_SUFFIX, called_clusters, request_filters
+from meshd.envoy.filters.localhost import CLAIMED_CLIENT
+from meshd.envoy.filters.outbound import browser_filter, browser_mappers
 from meshd.envoy.filters.predicates import header_input, skipped_if
 from meshd.envoy.filters.rbac import ConnectionOrigin
 from meshd.envoy.filters.reasons import add_reasons, hide_forwarded_flags, hide_reasons
@@ -47,6 +49,7 @@ from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.matching import LOGIN_SCHEMES
 from meshd.protocol.snapshot.names import CALLER_HEADER, EXTERNAL_ADDRESS_HEADER, OTHER_SPELLINGS
 from meshd.protocol.snapshot.route import CALLER_RETRIES_HEADER, RouteTable
+from meshd.proxy.reasons import bound_host
 from meshd.telemetry import peers
 from meshd.text import exclusion_regex
 
@@ -113,6 +116,8 @@ CHECKED_BY_ENVOY: Final = frozenset(("for", "proto", "client-cert"))
 UNTRUSTED_HEADERS: Final = (
     f"forwarded|{RESERVED_HEADERS}|x[-_]real[-_]ip|x-forwarded-{exclusion_regex(CHECKED_BY_ENVOY)}"
 )
+CLIENT_HEADERS: Final = ("x-real-ip", "x_real_ip", "forwarded")
+"""With these, an untrusted proxy says that it forwards for another machine."""
 
 
 def remove_untrusted_headers(manager: HttpManager, *, is_from_mesh: bool = False) -> Json:
@@ -124,7 +129,11 @@ def remove_untrusted_headers(manager: HttpManager, *, is_from_mesh: bool = False
         in_mesh += f"|{EXTERNAL_ADDRESS_HEADER}"
     names = at_edge if manager.use_remote_address else in_mesh
     removal = {"remove_on_match": {"key_matcher": {"safe_regex": {"regex": names}}}}
-    return _early_mutation([removal])
+    if not manager.use_remote_address or manager.trusted_hops:
+        return _early_mutation([removal])
+    # Open connections keep this, so they must already have it for a local site that is added later.
+    claims = [header_option(CLAIMED_CLIENT, f"%REQ({name})%", "APPEND_IF_EXISTS_OR_ADD") for name in CLIENT_HEADERS]
+    return _early_mutation([*({"append": claim} for claim in claims), removal])
 
 
 def identity_header_options(cluster: Cluster, group: EndpointGroup | None, node: Peer) -> Json:
@@ -221,6 +230,8 @@ class FilterChainContext:
     """See ``FilterChain.identifies_callers``."""
     is_from_mesh: bool = False
     """Whether it is inbound, and has the mesh's mutual TLS."""
+    bound_port: int = 0
+    """The port of its listener's socket; 0 if it has none."""
 
 
 def _remove_client_port(hops: int) -> Json:
@@ -278,11 +289,13 @@ def http_manager(manager: HttpManager, routes: str, chain: FilterChainContext, c
     upgrades = [*manager.upgrades, *(["CONNECT"] if opens_tunnels else [])]
     is_inbound = chain.direction is Direction.INBOUND
     route_edits, route_authorizer = route_authorizer_filters()
+    bound_service = bound_host(chain.origin.listener).lower()
     settings: Json = {
         "stat_prefix": chain.name,
         "rds": {"config_source": context.sockets.source("rds", routes), "route_config_name": routes},
         "http_filters": [
             *([restore_application_headers(chain.direction)] if chain.direction in KEPT_HEADERS else []),
+            *([browser_filter(bound_service, chain.bound_port)] if bound_service else []),
             *page_filters(manager.filters),
             *http_filters(manager.filters, tables, context.report, origin=chain.origin),
             *_destination_filters(called_clusters(tables), context, chain.direction, by_name=manager.route_by_port),
@@ -328,6 +341,8 @@ def http_manager(manager: HttpManager, routes: str, chain: FilterChainContext, c
             manager.filters, context.report, is_outbound=chain.direction is Direction.OUTBOUND
         ),
     )
+    if bound_service:
+        settings.setdefault("local_reply_config", {}).setdefault("mappers", []).extend(browser_mappers(bound_service))
     add_reasons(settings, chain.direction)
     settings["access_log"] = [*context.request_logs.get(chain.direction, ())]
     return extension("envoy.filters.network.http_connection_manager", KIND, **settings)

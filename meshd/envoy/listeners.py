@@ -24,6 +24,7 @@ from meshd.envoy.filters.chain import network_filters
 from meshd.envoy.filters.delegation import is_delegated
 from meshd.envoy.filters.forward_proxy import connection_filters
 from meshd.envoy.filters.inbound import forgery_filters, plaintext_filters
+from meshd.envoy.filters.outbound import user_filters
 from meshd.envoy.filters.rbac import ConnectionOrigin, cidr
 from meshd.envoy.filters.substitutes import resources_of
 from meshd.envoy.http import FilterChainContext, http_manager
@@ -53,6 +54,7 @@ from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, FilterC
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.names import VIRTUAL_INBOUND, VIRTUAL_OUTBOUND, parse_cluster_name
 from meshd.protocol.snapshot.root import Snapshot
+from meshd.proxy.reasons import bound_host
 
 PLAIN: Final = "raw_buffer"
 HTTP10: Final = "http/1.0"
@@ -289,7 +291,7 @@ def listener(spec: Listener, host: str, port: int, context: TranslationContext) 
         "name": spec.name,
         "address": address(host or spec.host, port or spec.port, ipv6=context.ipv6),
         "traffic_direction": "INBOUND" if spec.direction is Direction.INBOUND else "OUTBOUND",
-        "filter_chains": [_chain(spec, each.chain, context, matched=each) for each in matched],
+        "filter_chains": [_chain(spec, each.chain, context, port, matched=each) for each in matched],
         "listener_filters": [*_listener_filters(spec, matched)],
         "listener_filters_timeout": duration(spec.detection_timeout or _detection_timeout(spec, context)),
         # If the client sends nothing, the connection is opaque: its server may send first.
@@ -304,7 +306,7 @@ def listener(spec: Listener, host: str, port: int, context: TranslationContext) 
     if not port:
         result["bind_to_port"] = False
     if spec.default_chain is not None:
-        result["default_filter_chain"] = _chain(spec, spec.default_chain, context)
+        result["default_filter_chain"] = _chain(spec, spec.default_chain, context, port)
     if spec.name == VIRTUAL_OUTBOUND:
         result["use_original_dst"] = True
     return result
@@ -331,7 +333,12 @@ def address(host: str, port: int, *, ipv6: bool) -> Json:
 
 
 def _chain(
-    spec: Listener, chain: FilterChain, context: TranslationContext, *, matched: MatchedFilterChain | None = None
+    spec: Listener,
+    chain: FilterChain,
+    context: TranslationContext,
+    bound_port: int,
+    *,
+    matched: MatchedFilterChain | None = None,
 ) -> Json:
     result: Json = {"name": chain.name}
     if matched is not None:
@@ -360,6 +367,7 @@ def _chain(
         "" if is_any_address(spec.host) else spec.host,
         identifies_callers=chain.identifies_callers,
         is_from_mesh=is_mesh_tls and spec.direction is Direction.INBOUND,
+        bound_port=bound_port,
     )
     filters = [
         *(revoked_certificate_filters(context.peers) if is_mesh_tls else ()),
@@ -375,12 +383,23 @@ def _chain(
         if may_carry_requests(spec, chain):
             filters += forgery_filters(origin)
         filters += tcp_filters(chain.tcp, chain_context, context, admission)
-    result["filters"] = filters
+    may_be_direct = bound_port and (matched is None or matched.port)
+    result["filters"] = [*(_user_check(spec, chain, bound_port, context) if may_be_direct else ()), *filters]
     if chain.tls is not None:
         result["transport_socket"] = downstream_socket(chain.tls, context.sockets, context.peers)
         result["transport_socket_connect_timeout"] = duration(context.limits.handshake_timeout)
         result["metadata"] = {"filter_metadata": {METADATA_NAMESPACE: {ACCEPTED_CLIENTS: _accepted_clients(chain.tls)}}}
     return result
+
+
+def _user_check(spec: Listener, chain: FilterChain, port: int, context: TranslationContext) -> list[Json]:
+    if not context.checks_users or spec.direction is not Direction.OUTBOUND:
+        return []
+    if chain.tcp is not None and chain.tcp.leads_to_services and (service := bound_host(spec.name)):
+        problem = f"every user of this machine can read what {service} sends over TCP before a client's first byte"
+        hint = f"if that is only a greeting, hide this finding; otherwise {WITHOUT_ENVOY}"
+        context.report(Difference(problem, hint, f"listener {spec.name}"))
+    return user_filters(port)
 
 
 def _accepted_clients(tls: DownstreamTls) -> str:

@@ -10,6 +10,7 @@ from typing import Any, Final, TypeVar, cast
 
 import attrs
 
+from meshd.envoy.bootstrap import FORWARDED_MARK
 from meshd.envoy.clusters import HTTP_OPTIONS, cluster, uses_eds
 from meshd.envoy.context import TranslationContext
 from meshd.envoy.endpoints import encode_load_assignment, load_assignment
@@ -24,7 +25,7 @@ from meshd.envoy.networks import gateway_cluster, network_listener
 from meshd.envoy.protections import Protections, protections_of
 from meshd.envoy.references import secret_references
 from meshd.envoy.routes.tables import Routing, routing
-from meshd.envoy.routes.tunnels import own_port_cluster
+from meshd.envoy.routes.tunnels import OWN_PORT_PREFIX, own_port_cluster
 from meshd.envoy.stats import add_endpoint_identities
 from meshd.envoy.unsupported import check_server_names
 from meshd.envoy.upgrades import http1_copy, with_upgrade_routes
@@ -228,6 +229,9 @@ class Translator:
             )
             if "load_assignment" in result and group is not None:
                 result["load_assignment"] = self._with_identities(result["load_assignment"], spec, group)
+            if context.checks_users and spec.name.startswith(OWN_PORT_PREFIX):
+                # The client of a tunnel has passed the check, so Envoy's second connection must count as its own.
+                result["upstream_bind_config"] = {"socket_options": [FORWARDED_MARK | {"int_value": 0}]}
             body = encode_resource("clusters", result)
             return _TranslatedCluster(body, dns_cache_settings(result), secret_references(body), tuple(differences))
 

@@ -17,6 +17,8 @@ from meshd.net.address import is_loopback, is_wildcard_host
 
 LAST_SOURCE: Final = "127.0.0.6"
 """For a machine without another IPv4 address."""
+_MISSING_SOURCE: Final = "::6"
+"""Only a machine with captured traffic has this address."""
 _LINK_LOCAL_PREFIX: Final = "fe80:"
 """A socket with such an address belongs to one interface, and cannot reach loopback."""
 
@@ -71,3 +73,11 @@ def bind_remote_source(sock: socket.socket, source: RemoteSource, destination: s
         f"let the application listen at another address, or give its sidecar --upstream-source {destination} if it requires a password"
     )
     raise OSError(errno.EADDRNOTAVAIL, message)
+
+
+def find_fixed_source(server: str) -> str:
+    """The source for all TCP callers of a server, which Envoy needs in advance; "" if the kernel may choose it."""
+    if not leads_to_loopback(server):
+        return ""
+    # Without any address, connections fail instead of coming from loopback.
+    return next(find_sources(server), _MISSING_SOURCE)

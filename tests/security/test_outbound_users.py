@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import json
 import os
 import socket
 from contextlib import ExitStack, closing, suppress
@@ -11,17 +12,23 @@ import attrs
 import pytest
 import trio
 
+from meshd.app.envoy.translation import SnapshotTranslator
 from meshd.app.proxy.binds import with_binds
+from meshd.app.proxy.sources.plain import plain_snapshot
 from meshd.app.proxy.users import open_outbound_users
 from meshd.app.settings import AUTO_UPSTREAM, GatewaySettings, ServiceBind, SidecarSettings
 from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.model.mesh import Mesh
+from meshd.envoy.context import EnvoyLimits, EnvoySockets
+from meshd.envoy.resources import LISTENERS
+from meshd.envoy.runtime.outbound import OutboundServer
 from meshd.errors import ConnectionLost, ProblemKind
 from meshd.net import linux
 from meshd.net.access import OVERFLOW_USER, PortAccess, TrustedUsers
 from meshd.net.address import Address
 from meshd.net.owners import process_problems
 from meshd.net.socket_owners import SocketOwner, SocketOwners, find_listening_user
+from meshd.protocol.snapshot.cluster import Peer
 from meshd.proxy.addresses import Binding, Bindings
 from meshd.proxy.downstream.users import ALLOWED_TTL, OutboundUsers, UserSettings
 from tests.support.builders.documents import documents
@@ -197,7 +204,7 @@ def unchecked_reports():
         (SidecarSettings(upstream=UPSTREAM), TRUSTED, (UPSTREAM,), False),
         (SidecarSettings(upstream=Address("localhost", 8080)), TRUSTED, (UPSTREAM, Address("::1", 8080)), False),
         (SidecarSettings(upstream=AUTO_UPSTREAM, finds_upstream=True), TRUSTED, (), False),
-        (SidecarSettings(envoy="envoy"), TRUSTED, None, True),
+        (SidecarSettings(envoy="envoy"), TRUSTED, (), False),
         (SidecarSettings(envoy="envoy", outbound_users=("*",)), TRUSTED, None, False),
         (SidecarSettings(envoy="envoy"), None, None, False),
         (GatewaySettings(), TRUSTED, None, False),
@@ -237,3 +244,26 @@ def test_the_kernel_tells_the_owner(is_forwarded):
             accepted.sendall(b"a")
         assert (owners.find(client, server) or SocketOwner(None)).user is None
     assert find_listening_user(server) is None
+
+
+@pytest.mark.parametrize(("user", "is_allowed"), [(MESHD, True), (OTHER, False)])
+async def test_envoy_gets_the_same_decision(nursery, autojump_clock, user, is_allowed):
+    machine = await Machine().open(nursery, SocketOwner(user))
+    server = OutboundServer(machine.sidecar.engine.deps)
+    assert await server.admits(Address("127.0.0.1", 40000), Address("127.0.0.1", 15001)) == is_allowed
+    assert bool(machine.problems) != is_allowed
+
+
+@pytest.mark.parametrize("checks_users", [False, True])
+def test_envoy_asks_about_direct_connections(checks_users):
+    snapshot = plain_snapshot(UPSTREAM, Peer(), "http")
+    addresses = {listener.name: Address("127.0.0.1", listener.port) for listener in snapshot.listeners}
+    translator = SnapshotTranslator(EnvoySockets("/run"), EnvoyLimits(), "", checks_users)
+    for listener in json.loads(translator.translate(snapshot, addresses, None).others[LISTENERS].body)["resources"]:
+        chains = [*listener["filter_chains"], *filter(None, [listener.get("default_filter_chain")])]
+        port = listener["address"]["socket_address"]["port_value"]
+        direct = [
+            chain for chain in chains if chain.get("filter_chain_match", {}).get("destination_port", port) == port
+        ]
+        asks = any("meshd_user" in str(chain["filters"][:2]) for chain in direct)
+        assert asks == (checks_users and listener["traffic_direction"] == "OUTBOUND")

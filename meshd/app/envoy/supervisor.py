@@ -14,6 +14,7 @@ decisions of this process meanwhile.
     ├ KeyServer        loads the keys of token issuers (keys.py)
     ├ PolicyServer     decides about the requests that Envoy asks about (policies.py)
     ├ InboundServer    decides about the connections that Envoy asks about (inbound.py)
+    ├ OutboundServer   decides about the users of the outbound and bound ports (outbound.py)
     └ _watch_identity  translates again when certificates change without a new configuration
 """
 
@@ -60,7 +61,7 @@ from meshd.envoy.ecds import FilterSeparator, disabled_filters
 from meshd.envoy.filters.jwt import KEYS_PATH
 from meshd.envoy.listeners import addressed_listeners
 from meshd.envoy.resources import FILTERS, KINDS, EndpointIdentity, Resources
-from meshd.envoy.runtime import inbound, policies
+from meshd.envoy.runtime import inbound, outbound, policies
 from meshd.envoy.runtime.admin import TRAFFIC_STATISTICS, EjectionReporter, EnvoyAdmin, wait_idle
 from meshd.envoy.runtime.binary import ENVOY_LEVELS, command, find
 from meshd.envoy.runtime.modules import load
@@ -146,7 +147,8 @@ class EnvoyDataPlane:
         self._sockets = _new_sockets(deps)
         assert isinstance(deps.network, SocketNetwork)
         self._admin = EnvoyAdmin(self._sockets.admin, deps.network, deps.timers)
-        self._translator = SnapshotTranslator(self._sockets, self._limits, _access_log(settings))
+        checks_users = engine.deps.outbound_users is not None
+        self._translator = SnapshotTranslator(self._sockets, self._limits, _access_log(settings), checks_users)
         self._policies = policies.PolicyServer(engine)
         self._rejections = RejectionReports(engine.deps.report_problem)
         self._manager = EnvoyManager(
@@ -454,8 +456,14 @@ class EnvoyDataPlane:
     def _inbound(self) -> inbound.InboundServer:
         return inbound.InboundServer(self._engine.deps)
 
+    @cached_property
+    def _outbound(self) -> outbound.OutboundServer:
+        return outbound.OutboundServer(self._engine.deps)
+
     async def _handle(self, stream: ServerStream) -> None:
-        if inbound.HEADER in stream.request.headers:
+        if outbound.HEADER in stream.request.headers:
+            await self._outbound.handle(stream)
+        elif inbound.HEADER in stream.request.headers:
             await self._inbound.handle(stream)
         elif stream.request.target in policies.METHODS:
             await self._policies.handle(stream)

@@ -105,6 +105,7 @@ class SnapshotTranslator:
     sockets: EnvoySockets
     limits: EnvoyLimits
     log: str
+    checks_users: bool = False
     withdrawals: Mapping[str, Withdrawal] = attrs.field(factory=dict, init=False)
     """Those of the ``SecretTranslator``."""
     translator: Translator = attrs.field(factory=Translator, init=False)
@@ -214,6 +215,7 @@ class SnapshotTranslator:
             node_id=snapshot.telemetry.node_id,
             environment=os.environ,
             peers=self._peers,
+            checks_users=self.checks_users,
         )
 
     def _with_counters(

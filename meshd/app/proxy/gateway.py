@@ -32,10 +32,12 @@ from meshd.config.model.replacement import with_default_labels
 from meshd.errors import UNUSABLE, StartError
 from meshd.net.abc import Network
 from meshd.net.address import Address
+from meshd.net.remote_source import find_fixed_source
 from meshd.protocol.messages.proxy import MAX_LISTEN_PORTS, ListenPort, Registration
 from meshd.protocol.snapshot.ports import with_listen_ports
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.admin.server import Action
+from meshd.proxy.upstream.inbound import with_tcp_sources
 
 if TYPE_CHECKING:
     from meshd.app.proxy.tunnels import GatewayTunnels
@@ -213,6 +215,8 @@ class GatewayRole:
         return jobs
 
     def adapt(self, snapshot: Snapshot) -> Snapshot:
+        if self.settings.envoy:
+            snapshot = with_tcp_sources(snapshot, find_fixed_source)
         return self._local_clients.adapt(with_listen_ports(snapshot, self._listen_ports))
 
     def note_applied(self, received: Snapshot, adapted: Snapshot) -> None:  # noqa: ARG002 - the interface has it

@@ -36,13 +36,12 @@ from meshd.net import linux
 from meshd.net.abc import Network
 from meshd.net.address import Address, is_ip_literal, is_loopback
 from meshd.net.network import allows_foreign_sources
-from meshd.net.remote_source import find_sources, leads_to_loopback
+from meshd.net.remote_source import find_fixed_source
 from meshd.protocol.snapshot.names import VIRTUAL_INBOUND
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.admin.server import Action
 from meshd.proxy.engine import Engine
 from meshd.proxy.upstream.inbound import (
-    SOURCE_IPV6,
     with_original_destinations,
     with_original_sources,
     with_source_address,
@@ -213,7 +212,7 @@ class SidecarRole:
             snapshot = self._dns_addresses.adapt(snapshot)
         snapshot = self._adapt_inbound(snapshot)
         if self.settings.envoy:
-            snapshot = with_tcp_sources(snapshot, _find_tcp_source)
+            snapshot = with_tcp_sources(snapshot, find_fixed_source)
         if self.ports.has_ipv6_outbound:
             snapshot = with_ipv6_outbound(snapshot)
         return with_binds(snapshot, self.settings.binds)
@@ -282,13 +281,6 @@ def _create_auto_upstream(settings: SidecarSettings) -> AutoUpstream | None:
     from meshd.app.proxy.auto_upstream import AutoUpstream
 
     return AutoUpstream(linux.awaits_accept)
-
-
-def _find_tcp_source(application: str) -> str:
-    if not leads_to_loopback(application):
-        return ""
-    # Without any address, connections fail instead of coming from loopback.
-    return next(find_sources(application), SOURCE_IPV6)
 
 
 def _running_snapshot(engine: Engine) -> Snapshot | None:

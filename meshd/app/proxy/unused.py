@@ -18,7 +18,6 @@ from meshd.app.settings import ProxySettings, SidecarSettings
 from meshd.errors import describe_os_error
 from meshd.pem import CERTIFICATE, pem_problem
 from meshd.protocol.messages.scraping import OUTPUT_CERTS, SECURE_MERGED_PORT, SECURE_PORT
-from meshd.proxy.downstream.users import ALL_USERS
 from meshd.proxy.limits import DnsLimits
 
 ENVOY_LIMITS: Final = frozenset(
@@ -58,8 +57,6 @@ def _unused_for_callers(settings: SidecarSettings) -> _Unused:
             "--plain": settings.plain,
         }
         yield from _given(flags, "a sidecar without --upstream or --captured accepts no requests")
-    if settings.envoy and settings.outbound_users and ALL_USERS not in settings.outbound_users:
-        yield "--outbound-user", "Envoy serves all users"
     if settings.captured and settings.protocol:
         yield "--protocol", "with --captured, the ports of the Services define the protocols"
     if settings.captured and settings.exec_probes and not settings.workload.group:

@@ -20,9 +20,6 @@ def open_outbound_users(settings: ProxySettings, access: PortAccess, cleanup: Ex
     """The check for a proxy with these flags; None if it serves all users."""
     if not isinstance(settings, SidecarSettings) or access.users is None or ALL_USERS in settings.outbound_users:
         return None
-    if settings.envoy:
-        _report_unchecked("Envoy checks neither the user of a connection nor the site of a browser: omit --envoy")
-        return None
     users = UserSettings(settings.workload.service, _application_addresses(settings), settings.outbound_users)
     try:
         return create_outbound_users(users, access, cleanup)

@@ -25,7 +25,6 @@ CONNECTION_HEADER: Final = "x-meshd-inbound"
 MAX_CHECKED_RATE: Final = 20 * MIB
 """Bytes a second from one client. Envoy keeps reading while the supervisor lags, so this must be below its speed."""
 _ADDRESSES: Final = "%DOWNSTREAM_DIRECT_REMOTE_ADDRESS% %DOWNSTREAM_REMOTE_ADDRESS% %DOWNSTREAM_LOCAL_ADDRESS%"
-_MARK: Final = "meshd.plaintext"
 _FILTERS: Final = "envoy.extensions.filters.network"
 
 
@@ -33,17 +32,23 @@ def plaintext_filters(local_only: LocalOnly, origin: ConnectionOrigin) -> list[J
     """The filters that let the supervisor decide about each client that is not on loopback."""
     loopback = [{"direct_remote_ip": rbac.cidr(block)} for block in ("127.0.0.0/8", "::1")]
     others = {"permissions": [{"any": True}], "principals": [{"not_id": {"or_ids": {"ids": loopback}}}]}
-    selector = rbac.mark_filter(_MARK, [others], ConnectionOrigin(http=False)) | {"name": _MARK}
+    return connection_check("plaintext", others, _supervisor(local_only, origin))
+
+
+def connection_check(name: str, policy: Json, supervisor: Json) -> list[Json]:
+    """The filters that ask a ``GrpcService`` about the connections that an RBAC policy matches, at their first byte."""
+    mark = f"meshd.{name}"
+    selector = rbac.mark_filter(mark, [policy], ConnectionOrigin(http=False)) | {"name": mark}
     is_marked = {
         "filter": rbac.NETWORK_FILTER,
-        "path": [{"key": rbac.mark_key(_MARK)}],
+        "path": [{"key": rbac.mark_key(mark)}],
         "value": {"present_match": True},
     }
     call = extension(
         ext_authz.NETWORK_FILTER,
         ext_authz.NETWORK_TYPE,
-        stat_prefix="meshd_plaintext",
-        grpc_service=_supervisor(local_only, origin) | {"timeout": duration(CONNECTION_TIMEOUT)},
+        stat_prefix=f"meshd_{name}",
+        grpc_service=supervisor | {"timeout": duration(CONNECTION_TIMEOUT)},
         transport_api_version="V3",
         filter_enabled_metadata=is_marked,
     )

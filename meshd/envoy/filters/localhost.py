@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Final
 
 from meshd.envoy.filters.rbac import ConnectionOrigin, RuleWriter, cidr, denied_by, rbac_filter
 from meshd.envoy.filters.rbac_matchers import PERMISSIONS
@@ -10,6 +11,9 @@ from meshd.envoy.values import Json, string_matcher
 from meshd.policy.localhost import LOCAL_AUTHORITY, LOOPBACK_ENTRY, NAME, REASON
 from meshd.protocol.snapshot.filters import AuthorizationRule, LocalSites, Source
 from meshd.protocol.snapshot.matches import StringMatch
+
+CLAIMED_CLIENT: Final = "meshd-claimed-client"
+"""Keeps the values of a gateway's untrusted ``x-real-ip`` and ``forwarded`` for this filter. Route tables remove it."""
 
 
 def local_sites_filters(spec: LocalSites, origin: ConnectionOrigin) -> list[Json]:
@@ -32,10 +36,13 @@ def local_sites_filters(spec: LocalSites, origin: ConnectionOrigin) -> list[Json
     policies = {f"{NAME}-{address}": policy(test, (*spec.clients, address)) for address, test in destinations.items()}
     policies[NAME] = policy(PERMISSIONS.negate(PERMISSIONS.any_of([*destinations.values()])), spec.clients)
     if origin.http and not origin.trusted_hops:
-        # The last entry is the peer, which Envoy has appended.
-        only_loopback = {"safe_regex": {"regex": f"({LOOPBACK_ENTRY},)*[^,]*"}}
-        names_other = {"header": {"name": "x-forwarded-for", "string_match": only_loopback, "invert_match": True}}
-        permission = PERMISSIONS.all_of([*is_local_site, names_other])
+        # The last entry of x-forwarded-for is the peer, which Envoy has appended.
+        last_entries = {"x-forwarded-for": "[^,]*", CLAIMED_CLIENT: LOOPBACK_ENTRY}
+        names_other = []
+        for name, last_entry in last_entries.items():
+            only_loopback = {"safe_regex": {"regex": f"({LOOPBACK_ENTRY},)*{last_entry}"}}
+            names_other.append({"header": {"name": name, "string_match": only_loopback, "invert_match": True}})
+        permission = PERMISSIONS.all_of([*is_local_site, PERMISSIONS.any_of(names_other)])
         policies[f"{NAME}-forwarded"] = {"permissions": [permission], "principals": [{"any": True}]}
     return [rbac_filter(origin, rules={"action": "DENY", "policies": policies})]
 

@@ -17,6 +17,7 @@ import attrs
 from meshd.envoy.filters.aliases import new_path_settings, route_metadata
 from meshd.envoy.filters.chain import SESSION_FILTER, route_filters, route_session
 from meshd.envoy.filters.delegation import HTTPS_REDIRECT, ROUTE_DIGEST
+from meshd.envoy.filters.localhost import CLAIMED_CLIENT
 from meshd.envoy.filters.rbac_matchers import claim_principal
 from meshd.envoy.filters.reasons import reason_option
 from meshd.envoy.formats import escape_format, header_edits
@@ -263,6 +264,7 @@ Envoy's own option (``require_tls``) redirects clients to ``https://shop:80/``.
 """
 CORRECTIONS: Final = extension("meshd.corrections", HEADER_MUTATION) | {"disabled": True}
 """The HTTP filter that changes the headers of Envoy's own responses. It runs only for routes with settings for it."""
+_GATEWAY_TABLES: Final = ("http.", "https.")
 _MAX_DIRECT_BODY_SIZE: Final = 4096
 """The largest body of a direct response in Envoy's default settings."""
 
@@ -293,6 +295,8 @@ def configuration(name: str, virtual_hosts: list[Json]) -> Json:
     )
     longest = max(bodies, default=0)
     result: Json = {"name": name, "virtual_hosts": virtual_hosts, "validate_clusters": False}
+    if name.startswith(_GATEWAY_TABLES):
+        result["request_headers_to_remove"] = [CLAIMED_CLIENT]
     return result | ({"max_direct_response_body_size_bytes": longest} if longest > _MAX_DIRECT_BODY_SIZE else {})
 
 

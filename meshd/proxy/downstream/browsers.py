@@ -16,8 +16,17 @@ from meshd.request.exchange import Reply
 
 MAX_OTHER_HEAD_SIZE: Final = 1024
 """Protocols that only begin like HTTP have a short first message."""
-_LOCAL_SUFFIXES: Final = (".localhost", ".internal", ".cluster.local")
+LOCAL_SUFFIXES: Final = (".localhost", ".internal", ".cluster.local")
 """Public DNS has no such names, and none without a dot."""
+FOREIGN_ORIGIN: Final = (
+    "a bound port refuses requests from the pages of other sites: "
+    "remove the Origin header, or let your proxy set X-Forwarded-For"
+)
+
+
+def foreign_host_reason(service: str) -> str:
+    """Why a request with the Host of another site is refused."""
+    return f"a bound port refuses the Host of another site: call it at 127.0.0.1, localhost or {service}"
 
 
 def check_browser_request(request: RequestHead, port: int, service: str) -> Reply | None:
@@ -28,7 +37,7 @@ def check_browser_request(request: RequestHead, port: int, service: str) -> Repl
         return None
     name = _name_of(host)
     if not (is_ip_literal(name) or _is_local_name(name) or name == service):
-        return _refusal(f"a bound port refuses the Host of another site: call it at 127.0.0.1, localhost or {service}")
+        return _refusal(foreign_host_reason(service))
     origin = request.headers.get(b"origin")
     # For another origin, a browser adds a header only after a preflight request, which lacks it.
     if origin is None or request.headers.has(b"x-forwarded-for"):
@@ -36,10 +45,7 @@ def check_browser_request(request: RequestHead, port: int, service: str) -> Repl
     site = _name_of(host_of(origin.partition(b"://")[2]))
     if site == name or (is_loopback(site) and is_ip_literal(site)) or _is_local_name(site):
         return None
-    return _refusal(
-        "a bound port refuses requests from the pages of other sites: "
-        "remove the Origin header, or let your proxy set X-Forwarded-For"
-    )
+    return _refusal(FOREIGN_ORIGIN)
 
 
 def may_hide_site(invalid_head: bytes) -> bool:
@@ -53,7 +59,7 @@ def _name_of(host: bytes) -> str:
 
 
 def _is_local_name(name: str) -> bool:
-    return name.endswith(_LOCAL_SUFFIXES) or (name != "" and "." not in name and ":" not in name)
+    return name.endswith(LOCAL_SUFFIXES) or (name != "" and "." not in name and ":" not in name)
 
 
 def _refusal(reason: str) -> Reply:

@@ -14,7 +14,7 @@ Source: Istio since 1.10, ``buildInboundCluster`` in ``pilot/pkg/networking/core
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from typing import Final
 
 import attrs
@@ -25,6 +25,7 @@ from meshd.protocol.snapshot.listener import FilterChain, Listener
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.names import VIRTUAL_INBOUND
 from meshd.protocol.snapshot.root import Snapshot
+from meshd.protocol.snapshot.route import Forward
 
 SOURCE_IPV4: Final = "127.0.0.6"
 SOURCE_IPV6: Final = "::6"
@@ -32,7 +33,7 @@ SOURCE_IPV6: Final = "::6"
 CALLED_HOST: Final = "0.0.0.0"  # noqa: S104 - never bound
 """The application's host that a sidecar with captured traffic registers. It stands for the address that a caller used."""
 TCP_SUBSET: Final = "tcp"
-"""In the name of Envoy's second cluster for a port whose protocol is detected."""
+"""In the name of Envoy's second cluster for a port that gets both HTTP and TCP."""
 
 
 def capture_source(host: str) -> str:
@@ -104,21 +105,27 @@ def needs_remote_source(cluster: Cluster) -> bool:
 def with_tcp_sources(snapshot: Snapshot, find_source: Callable[[str], str]) -> Snapshot:
     """The snapshot for Envoy, which has one source address for each cluster, and so for all TCP callers.
 
-    ``find_source`` returns the source for an address of the application, or "" if the kernel may choose it.
+    ``find_source`` returns the source for an address of a server, or "" if the kernel may choose it.
     """
-    groups = {group.cluster: group for group in snapshot.endpoints if _is_inbound_cluster(group)}
-    chains = [chain for each in snapshot.listeners if each.direction is Direction.INBOUND for chain in each.every_chain]
+    listeners = (listener for listener in snapshot.listeners if listener.direction is not Direction.OUTBOUND)
+    chains = [chain for listener in listeners for chain in listener.every_chain]
     for_tcp = {name for chain in chains if chain.tcp is not None for name, _ in chain.tcp.clusters}
-    for_http = {chain.http.route_table for chain in chains if chain.http is not None}
+    if not for_tcp:
+        return snapshot
+    groups = {group.cluster: group for group in snapshot.endpoints if group.cluster in for_tcp}
+    for_http = _routed_clusters(snapshot, {chain.http.route_table for chain in chains if chain.http is not None})
     clusters = {cluster.name: cluster for cluster in snapshot.clusters}
     copies: dict[str, str] = {}
-    for name in sorted(for_tcp & groups.keys() & clusters.keys()):
-        source = find_source(groups[name].endpoints[0].host)
-        if not source or not needs_remote_source(clusters[name]):
+    for name in sorted(groups.keys() & clusters.keys()):
+        cluster = clusters[name]
+        # A sidecar learns from the handshake that a caller is remote.
+        servers = (endpoint.host for endpoint in groups[name].endpoints if not cluster.uses_mesh_mtls(endpoint))
+        source = next(filter(None, map(find_source, servers)), "")
+        if not source or not needs_remote_source(cluster):
             continue
-        changed = attrs.evolve(clusters[name], source_address=source)
+        changed = attrs.evolve(cluster, source_address=source)
         if name in for_http:
-            copies[name] = name.replace("||", f"|{TCP_SUBSET}|")
+            copies[name] = _tcp_name(name)
             changed = attrs.evolve(changed, name=copies[name])
         clusters[changed.name] = changed
     return attrs.evolve(
@@ -129,6 +136,20 @@ def with_tcp_sources(snapshot: Snapshot, find_source: Callable[[str], str]) -> S
     )
 
 
+def _routed_clusters(snapshot: Snapshot, table_names: Collection[str]) -> set[str]:
+    """The clusters that get the requests of some route tables. An inbound table has the name of its cluster."""
+    tables = (table for table in snapshot.route_tables if table.name in table_names)
+    actions = (route.action for table in tables for host in table.virtual_hosts for route in host.routes)
+    routed = {target.cluster for action in actions if isinstance(action, Forward) for target in action.clusters}
+    return routed.union(table_names)
+
+
+def _tcp_name(cluster: str) -> str:
+    start, _, host = cluster.rpartition("|")
+    # No subset of a user has a tilde.
+    return f"{start}{TCP_SUBSET}|{host}" if cluster.startswith("inbound|") else f"{start}~{TCP_SUBSET}|{host}"
+
+
 def _with_tcp_clusters(listener: Listener, names: Mapping[str, str]) -> Listener:
     def renamed(chain: FilterChain) -> FilterChain:
         if chain.tcp is None:
@@ -136,7 +157,7 @@ def _with_tcp_clusters(listener: Listener, names: Mapping[str, str]) -> Listener
         clusters = tuple((names.get(name, name), weight) for name, weight in chain.tcp.clusters)
         return attrs.evolve(chain, tcp=attrs.evolve(chain.tcp, clusters=clusters))
 
-    if listener.direction is not Direction.INBOUND:
+    if listener.direction is Direction.OUTBOUND:
         return listener
     default = listener.default_chain and renamed(listener.default_chain)
     return attrs.evolve(listener, chains=tuple(map(renamed, listener.chains)), default_chain=default)

@@ -246,7 +246,7 @@ def test_tables_hosts_and_routes():
         patch("HTTP_ROUTE", "REMOVE", None, "GATEWAY", **at(domainName="b.example.com", route={"action": "REDIRECT"})),
     )
     result = Result(text)
-    assert result.tables["http.80"]["request_headers_to_remove"] == ["a"]
+    assert result.tables["http.80"]["request_headers_to_remove"] == ["meshd-claimed-client", "a"]
     assert [result.host(f"{each}.example.com").get("request_headers_to_remove") for each in "abc"] == [
         None,
         ["b"],

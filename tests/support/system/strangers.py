@@ -76,9 +76,11 @@ class Stranger:
         with suppress(OSError, http.client.HTTPException), closing(http.client.HTTPConnection(host)) as client:
             client.sock = self.connect(port)
             if tunnel:
-                client.request("CONNECT", tunnel, headers={"host": tunnel})
-                with client.getresponse() as response:
-                    if response.status != 200 or client.sock is None:
+                # ``getresponse`` would close the connection, because this response has no length.
+                client.sock.sendall(f"CONNECT {tunnel} HTTP/1.1\r\nhost: {tunnel}\r\n\r\n".encode())
+                with http.client.HTTPResponse(client.sock, method="CONNECT") as response:
+                    response.begin()
+                    if response.status != 200:
                         return 0, b""
             if tls:
                 client.sock = _TLS.wrap_socket(client.sock, server_hostname=host)
