@@ -332,8 +332,7 @@ def is_intended(guide: Guide, opening: Opening) -> bool:
     if guide.site and opening.port == guide.site.port:
         return opening.content == APPLICATION and opening.stranger in guide.site.visitors
     if opening.content == IDENTITY:
-        # The test checks that sidecars with Envoy report this.
-        return opening.stranger == OWNER.name or (opening.stranger == USER and "MESHD_SIDECAR_ENVOY" in guide.variables)
+        return opening.stranger == OWNER.name
     if opening.content == APPLICATION and opening.stranger in guide.callers:
         return True
     return opening.stranger in INTENDED.get(opening.content, ())
@@ -365,8 +364,6 @@ def test_a_guide_opens_only_what_it_intends(name: str, tmp_path: Path) -> None:
         openings = find_openings(guide, strangers)
         assert sorted(opening for opening in openings if not is_intended(guide, opening)) == []
         assert (udp_listeners(), open_unix_sockets()) == ([], [])
-        if any(opening.content == IDENTITY and opening.stranger == USER for opening in openings):
-            reader.run("meshd check | tr -s ' \n' ' ' | grep 'every user of this machine'")
 
     # The strangers did get through where they should.
     assert (USER, "metrics") in {(opening.stranger, opening.content) for opening in openings}
