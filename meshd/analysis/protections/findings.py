@@ -20,6 +20,7 @@ from meshd.analysis.protections.coverage import Coverage, Evidence, KnownProxy, 
 from meshd.analysis.protections.gaps import ACCESS_POLICY_KINDS, GapCheck, restricts_traffic
 from meshd.analysis.protections.placement import find_misplaced, misplaced_finding
 from meshd.analysis.protections.rewrites import rewrite_problems
+from meshd.analysis.protections.routes import RouteCheck
 from meshd.analysis.protections.rules import RuleCheck
 from meshd.analysis.protections.selectors import SelectorCheck
 from meshd.config.compiler.policies.selection import protections_of
@@ -92,12 +93,14 @@ def _findings(coverage: Coverage, policies: Iterable[Policy], *, with_patches: b
 
 
 def _problems(coverage: Coverage, policies: Iterable[Policy], *, with_patches: bool) -> Iterator[tuple[str, Problem]]:
-    selectors = SelectorCheck(coverage)
+    selectors, routes = SelectorCheck(coverage), RouteCheck(coverage)
     for policy in policies:
         if policy.namespace == coverage.mesh.root_namespace and _is_default(policy):
             continue
         proxies = coverage.selected(policy)
-        problems = _problems_at(coverage, policy, proxies) if proxies else filter(None, [selectors.problem(policy)])
+        problems = (
+            _problems_at(coverage, policy, proxies, routes) if proxies else filter(None, [selectors.problem(policy)])
+        )
         yield from ((str(policy), problem) for problem in problems)
     with suppress(ConfigError):
         yield from rewrite_problems(coverage)
@@ -107,11 +110,13 @@ def _problems(coverage: Coverage, policies: Iterable[Policy], *, with_patches: b
         yield from patch_problems(coverage)
 
 
-def _problems_at(coverage: Coverage, policy: Policy, proxies: Sequence[KnownProxy]) -> list[Problem]:
+def _problems_at(
+    coverage: Coverage, policy: Policy, proxies: Sequence[KnownProxy], routes: RouteCheck
+) -> list[Problem]:
     # The proxies report a rule that they cannot compile.
     with suppress(ConfigError):
         if restricts_traffic(policy):
-            gap = GapCheck(coverage, policy, proxies).problem()
+            gap = GapCheck(coverage, policy, proxies, routes).problem()
             return [gap] if gap else [*RuleCheck(coverage, policy, proxies).problems()]
     return []
 

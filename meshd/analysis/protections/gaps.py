@@ -14,7 +14,7 @@ from meshd.analysis.analyzers.typos import Names
 from meshd.analysis.protections.coverage import Coverage, Evidence, KnownProxy, Policy, has_targets
 from meshd.analysis.protections.effects import ANY_LABEL, Effect
 from meshd.analysis.protections.entrances import PASSTHROUGH, Entrance, is_incidental
-from meshd.analysis.protections.routes import OpenRoute, find_open_routes, is_exempt
+from meshd.analysis.protections.routes import OpenRoute, RouteCheck, is_exempt
 from meshd.analysis.protections.selectors import MAX_COMPARED_NAMES
 from meshd.config.compiler.policies.authn import effective_mtls_mode, peer_authentications_for
 from meshd.config.compiler.policies.authz import NEVER_MATCHING_RULE
@@ -54,6 +54,7 @@ class GapCheck:
     _coverage: Coverage
     _policy: Policy
     _proxies: Sequence[KnownProxy]
+    _routes: RouteCheck
 
     def problem(self) -> Problem | None:
         """The most important problem."""
@@ -216,7 +217,7 @@ class GapCheck:
             sites = {entrance.routes_key: entrance for entrance in covered}
             for entrance in sites.values():
                 yield from self._other_names(proxy, entrance, covered)
-        yield from map(self._open_route, find_open_routes(self._coverage, self._policy, compiled))
+        yield from map(self._open_route, self._routes.find_open(self._policy, compiled))
         for other in self._coverage.gateways:
             if other not in self._proxies and other.evidence is not Evidence.ASSUMED:
                 yield from self._other_gateway(proxy, other, covered)

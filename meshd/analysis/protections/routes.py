@@ -19,18 +19,18 @@ from meshd.analysis.protections.coverage import Coverage, Policy
 from meshd.analysis.protections.effects import ANY_LABEL, Effect, Matching, sample_request
 from meshd.analysis.protections.entrances import CompiledProxy, ServiceRoute, is_incidental
 from meshd.analysis.protections.examples import match_examples
-from meshd.certs.local.names import is_own_machine
 from meshd.config.documents.passwords import ProtectedService, includes_path
 from meshd.config.documents.publish import Destination
 from meshd.config.model.hosts import covers
 from meshd.config.yaml.annotations import OWN_PASSWORD_ANNOTATION, SERVICE_ANNOTATION
+from meshd.net.address import is_loopback
 from meshd.policy.rewrites import compile_rewrite
 from meshd.protocol.snapshot.matches import MatchKind, RouteMatch, StringMatch
 from meshd.protocol.snapshot.matching import compile_string
 from meshd.request.exchange import Exchange
 
 MAX_PAGES: Final = 100
-"""The number of pages that are tried for one pair of routes."""
+"""The number of pages that are tried for one protected route."""
 
 
 @attrs.frozen
@@ -44,19 +44,60 @@ class OpenRoute:
     service: str
 
 
-def find_open_routes(coverage: Coverage, policy: Policy, gateway: CompiledProxy) -> Iterator[OpenRoute]:
-    """The ways around one policy, without those that their authors have declared public."""
-    effects = gateway.effects.get(str(policy), ())
-    for effect in effects:
-        if not effect.requires_login or effect.matching is Matching.ALLOW:
-            continue
-        for protected, other in _route_pairs(policy, effect, gateway):
-            if _is_in_scope(effects, other):
-                continue
-            for path in _shared_paths(effect, protected, other):
+class _Pages:
+    """The pages of one port of a service. Many protected sites may share it, so each page is examined once."""
+
+    def __init__(self, gateway: CompiledProxy, routes: Sequence[ServiceRoute]) -> None:
+        self._gateway = gateway
+        self._routes = routes
+        self._open: dict[str, list[tuple[ServiceRoute, str]]] = {}
+        self.samples = [*dict.fromkeys(page for route in routes for page in _route_pages(route))][:MAX_PAGES]
+
+    def find_open(self, page: str) -> list[tuple[ServiceRoute, str]]:
+        """The routes that serve a page without a login, each with its path."""
+        if page not in self._open:
+            requests = ((route, path) for route in self._routes for path in _paths_to(route, page))
+            self._open[page] = [request for request in requests if not _needs_login(self._gateway, *request)]
+        return self._open[page]
+
+
+@attrs.define(eq=False)
+class RouteCheck:
+    """The check of the routes of one configuration."""
+
+    _coverage: Coverage
+    _pages: dict[tuple[CompiledProxy, str, str], _Pages] = attrs.field(factory=dict, init=False)
+
+    def find_open(self, policy: Policy, gateway: CompiledProxy) -> Iterator[OpenRoute]:
+        """The ways around one policy, without those that their authors have declared public."""
+        effects = gateway.effects.get(str(policy), ())
+        service = ProtectedService.parse(policy.annotations.get(SERVICE_ANNOTATION, ""))
+        for effect, protected in _protected_routes(effects, gateway, service):
+            for other, path in self._open_requests(effect, protected, gateway):
                 resource = other.route.origin.resource
-                if not _needs_login(gateway, other, path) and not is_exempt(coverage, resource, other.host, path):
+                if service is not None and resource in gateway.inheriting_routes:
+                    continue
+                if not (_is_in_scope(effects, other) or is_exempt(self._coverage, resource, other.host, path)):
                     yield OpenRoute(resource, other.host, path, other.cluster.host)
+
+    def _open_requests(
+        self, effect: Effect, protected: ServiceRoute, gateway: CompiledProxy
+    ) -> Iterator[tuple[ServiceRoute, str]]:
+        """The requests without a login for the pages that an effect covers at one route."""
+        host, port = protected.cluster.host, protected.cluster.port
+        routes = gateway.routes_by_service[host, port]
+        if len(routes) == 1 and routes[0].host == protected.host:
+            return
+        if (gateway, host, port) not in self._pages:
+            self._pages[gateway, host, port] = _Pages(gateway, routes)
+        pages = self._pages[gateway, host, port]
+        named = _sample_paths(effect.operation.paths)
+        samples = [*named, *(_forwarded(protected, path) for path in named), *_route_pages(protected), *pages.samples]
+        for page in [*dict.fromkeys(samples)][:MAX_PAGES]:
+            if any(_judges(effect, protected, path) for path in _paths_to(protected, page)):
+                for other, path in pages.find_open(page):
+                    if _reaches_same_servers(protected, other) and _has_same_clients(protected, other):
+                        yield other, path
 
 
 def is_exempt(coverage: Coverage, resource: str, host: str, path: str) -> bool:
@@ -70,23 +111,19 @@ def is_exempt(coverage: Coverage, resource: str, host: str, path: str) -> bool:
     return False
 
 
-def _route_pairs(policy: Policy, effect: Effect, gateway: CompiledProxy) -> Iterator[tuple[ServiceRoute, ServiceRoute]]:
-    """Each route at which an effect applies, with each other route to the same servers."""
-    service = ProtectedService.parse(policy.annotations.get(SERVICE_ANNOTATION, ""))
-    covered = [*dict.fromkeys(gateway.covered_at_gateway(effect))]
-    entrances = [entrance for entrance, _ in covered]
-    for entrance, host in covered:
-        if is_incidental(effect, entrance, entrances):
+def _protected_routes(
+    effects: Iterable[Effect], gateway: CompiledProxy, service: ProtectedService | None
+) -> Iterator[tuple[Effect, ServiceRoute]]:
+    """Each effect that asks for a login, with each of its routes. A published site's Password is for its own service."""
+    for effect in effects:
+        if not effect.requires_login or effect.matching is Matching.ALLOW:
             continue
-        for protected in entrance.routes_for(host):
-            cluster = protected.cluster
-            if service is not None and not service.is_behind(Destination(cluster.host, int(cluster.port))):
-                continue
-            for other in gateway.routes_by_service.get((cluster.host, cluster.port), ()):
-                if service is not None and other.route.origin.resource in gateway.inheriting_routes:
-                    continue
-                if _reaches_same_servers(protected, other) and _has_same_clients(protected, other):
-                    yield protected, other
+        covered = [*dict.fromkeys(gateway.covered_at_gateway(effect))]
+        entrances = [entrance for entrance, _ in covered]
+        for entrance, host in covered:
+            for route in () if is_incidental(effect, entrance, entrances) else entrance.routes_for(host):
+                if service is None or service.is_behind(Destination(route.cluster.host, int(route.cluster.port))):
+                    yield effect, route
 
 
 def _reaches_same_servers(protected: ServiceRoute, other: ServiceRoute) -> bool:
@@ -98,7 +135,12 @@ def _reaches_same_servers(protected: ServiceRoute, other: ServiceRoute) -> bool:
 
 def _has_same_clients(protected: ServiceRoute, other: ServiceRoute) -> bool:
     """A site at ``localhost`` refuses the other machines for which a public site has its login."""
-    return is_own_machine(protected.host) or not is_own_machine(other.host)
+    return _is_local_site(protected.host) or not _is_local_site(other.host)
+
+
+def _is_local_site(host: str) -> bool:
+    name = host.partition(":")[0]
+    return is_loopback(name) or name.endswith(".localhost")
 
 
 def _is_in_scope(effects: Sequence[Effect], other: ServiceRoute) -> bool:
@@ -121,15 +163,8 @@ def _needs_login(gateway: CompiledProxy, other: ServiceRoute, path: str) -> bool
     return not any(rule.matches_url_of_rule(_request(other, path)) for rule in other.entrance.open_effects)
 
 
-def _shared_paths(effect: Effect, protected: ServiceRoute, other: ServiceRoute) -> Iterator[str]:
-    """The paths at which ``other`` serves a page that the effect covers at ``protected``."""
-    named = _sample_paths(effect.operation.paths)
-    pages = [*named, *(_forwarded(protected, path) for path in named)]
-    for service_route in (protected, other):
-        pages += (_forwarded(service_route, path) for path in _sample_paths([service_route.route.match.path]))
-    for page in [*dict.fromkeys(pages)][:MAX_PAGES]:
-        if any(_judges(effect, protected, path) for path in _paths_to(protected, page)):
-            yield from _paths_to(other, page)
+def _route_pages(service_route: ServiceRoute) -> list[str]:
+    return [_forwarded(service_route, path) for path in _sample_paths([service_route.route.match.path])]
 
 
 def _judges(effect: Effect, service_route: ServiceRoute, path: str) -> bool:
@@ -179,13 +214,15 @@ def _paths_to(service_route: ServiceRoute, page: str) -> Iterator[str]:
 def _gets(service_route: ServiceRoute, path: str) -> bool:
     """A client can meet the other conditions of this route, and avoid those of an earlier one."""
     assert service_route.entrance.virtual_host is not None
+    if not _matches(service_route.route.match, service_route.host, path):
+        return False
     for route in service_route.entrance.virtual_host.routes:
         if route is service_route.route:
-            return _matches(route.match, service_route.host, path)
+            break
         is_unavoidable = route.match == RouteMatch(route.match.path, authority=route.match.authority)
         if is_unavoidable and _matches(route.match, service_route.host, path):
             return False
-    return False
+    return True
 
 
 def _matches(match: RouteMatch, host: str, path: str) -> bool:

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import pytest
 
+from meshd.analysis.explain.config import MeshConfiguration
+from meshd.analysis.protections.coverage import Coverage
 from meshd.analysis.protections.findings import running_findings, with_bypass_errors
 from meshd.config.kinds.problems import Level
-from tests.analysis.protections.test_gaps import OFFICE, WEB, coverage
+from tests.support.builders.documents import documents
 from tests.support.builders.resources import app_service, http_gateway, ingress_policy, resource
 from tests.support.builders.scopes import USERS, to
 from tests.support.builders.sites import Store
+from tests.support.mesh.proxies import GATEWAY
 
 
 def rule(match="", more="", destination="host: web, port: {number: 80}"):
@@ -36,12 +39,17 @@ def version(name):
 
 def bypasses(text):
     subsets = "[{name: a, labels: {version: a}}, {name: b, labels: {version: b}}]"
-    context = WEB + app_service("blog", "{name: http, port: 80}") + http_gateway("a")
+    context = (
+        app_service("web", "{name: http, port: 80}") + app_service("blog", "{name: http, port: 80}") + http_gateway("a")
+    )
     context += resource("DestinationRule", "web", f"{{host: web, subsets: {subsets}}}")
-    return [finding for finding in with_bypass_errors(running_findings(coverage(context + text))) if finding.opened_by]
+    config = MeshConfiguration.of(documents(context + text), complete=True)
+    config.proxies = (GATEWAY,)
+    return [finding for finding in with_bypass_errors(running_findings(Coverage(config))) if finding.opened_by]
 
 
 SHOP, ALL, ADMIN = site("shop"), password(), password("paths: [/admin/*]")
+OFFICE = "action: ALLOW, entries: [192.0.2.1]"
 API, STRIP = "uri: {prefix: /api/}", "rewrite: {uri: /}"
 REGEX = "rewrite: {uriRegexRewrite: {match: '^/api(/.*)', rewrite: '\\1'}}"
 REFUSAL = "{match: [{uri: {prefix: /admin}}], directResponse: {status: 404}}"
