@@ -47,9 +47,8 @@ from meshd.protocol.snapshot.envoy import CLIENT_CERT_MODES
 from meshd.protocol.snapshot.listener import HttpManager
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.matching import LOGIN_SCHEMES
-from meshd.protocol.snapshot.names import CALLER_HEADER, EXTERNAL_ADDRESS_HEADER, OTHER_SPELLINGS
+from meshd.protocol.snapshot.names import CALLER_HEADER, EXTERNAL_ADDRESS_HEADER, OTHER_SPELLINGS, bound_host
 from meshd.protocol.snapshot.route import CALLER_RETRIES_HEADER, RouteTable
-from meshd.proxy.reasons import bound_host
 from meshd.telemetry import peers
 from meshd.text import exclusion_regex
 
@@ -289,13 +288,11 @@ def http_manager(manager: HttpManager, routes: str, chain: FilterChainContext, c
     upgrades = [*manager.upgrades, *(["CONNECT"] if opens_tunnels else [])]
     is_inbound = chain.direction is Direction.INBOUND
     route_edits, route_authorizer = route_authorizer_filters()
-    bound_service = bound_host(chain.origin.listener).lower()
     settings: Json = {
         "stat_prefix": chain.name,
         "rds": {"config_source": context.sockets.source("rds", routes), "route_config_name": routes},
         "http_filters": [
             *([restore_application_headers(chain.direction)] if chain.direction in KEPT_HEADERS else []),
-            *([browser_filter(bound_service, chain.bound_port)] if bound_service else []),
             *page_filters(manager.filters),
             *http_filters(manager.filters, tables, context.report, origin=chain.origin),
             *_destination_filters(called_clusters(tables), context, chain.direction, by_name=manager.route_by_port),
@@ -341,11 +338,18 @@ def http_manager(manager: HttpManager, routes: str, chain: FilterChainContext, c
             manager.filters, context.report, is_outbound=chain.direction is Direction.OUTBOUND
         ),
     )
-    if bound_service:
-        settings.setdefault("local_reply_config", {}).setdefault("mappers", []).extend(browser_mappers(bound_service))
+    _refuse_other_sites(settings, chain)
     add_reasons(settings, chain.direction)
     settings["access_log"] = [*context.request_logs.get(chain.direction, ())]
     return extension("envoy.filters.network.http_connection_manager", KIND, **settings)
+
+
+def _refuse_other_sites(settings: Json, chain: FilterChainContext) -> None:
+    """Add the check of browsers to the connection manager of a ``--bind``."""
+    if service := bound_host(chain.origin.listener).lower():
+        # The first filter restores the application's headers.
+        settings["http_filters"].insert(1, browser_filter(service, chain.bound_port))
+        settings.setdefault("local_reply_config", {}).setdefault("mappers", []).extend(browser_mappers(service))
 
 
 def _destination_filters(

@@ -52,9 +52,8 @@ from meshd.protocol.snapshot.differences import WITHOUT_ENVOY, Difference, Repor
 from meshd.protocol.snapshot.filters import Authorization, ExternalAuthorization, FilterSpec
 from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, FilterChainMatch, Listener, TcpProxy
 from meshd.protocol.snapshot.matches import Direction
-from meshd.protocol.snapshot.names import VIRTUAL_INBOUND, VIRTUAL_OUTBOUND, parse_cluster_name
+from meshd.protocol.snapshot.names import VIRTUAL_INBOUND, VIRTUAL_OUTBOUND, bound_host, parse_cluster_name
 from meshd.protocol.snapshot.root import Snapshot
-from meshd.proxy.reasons import bound_host
 
 PLAIN: Final = "raw_buffer"
 HTTP10: Final = "http/1.0"

@@ -6,7 +6,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Final
 
 from meshd.errors import ConfigError
 from meshd.net.address import Address
@@ -14,13 +13,10 @@ from meshd.net.http.headers import RequestHead
 from meshd.protocol.snapshot.addresses import OUTBOUND
 from meshd.protocol.snapshot.cluster import Cluster
 from meshd.protocol.snapshot.matches import Direction
-from meshd.protocol.snapshot.names import OUTBOUND_BLACK_HOLE, parse_cluster_name
+from meshd.protocol.snapshot.names import OUTBOUND_BLACK_HOLE, bound_host, parse_cluster_name
 from meshd.proxy.addresses import parse_authority_address
 from meshd.proxy.dns.records import format_ports, similar_services_hint, unreachable_port_reason
 from meshd.request.exchange import ConnectionInfo
-
-BIND_PREFIX: Final = "bind_"
-"""The names of the listeners for ``--bind SERVICE:PORT=ADDRESS`` are ``bind_SERVICE_PORT``."""
 
 
 def missing_destination_reason(clusters: Iterable[Cluster], cluster: str, missing: Iterable[tuple[str, str]]) -> str:
@@ -61,11 +57,6 @@ def wanted_address(request: RequestHead) -> Address:
         return parse_authority_address(request)
     except ConfigError:
         return Address(request.authority.decode("ascii", "replace"), 80)
-
-
-def bound_host(listener: str) -> str:
-    """The service of a listener for ``--bind``; "" for other listeners."""
-    return listener.removeprefix(BIND_PREFIX).rpartition("_")[0] if listener.startswith(BIND_PREFIX) else ""
 
 
 def blocked_host_reason(clusters: Iterable[Cluster], request: RequestHead, namespace: str) -> str:

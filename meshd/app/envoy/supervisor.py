@@ -147,8 +147,7 @@ class EnvoyDataPlane:
         self._sockets = _new_sockets(deps)
         assert isinstance(deps.network, SocketNetwork)
         self._admin = EnvoyAdmin(self._sockets.admin, deps.network, deps.timers)
-        checks_users = engine.deps.outbound_users is not None
-        self._translator = SnapshotTranslator(self._sockets, self._limits, _access_log(settings), checks_users)
+        self._translator = SnapshotTranslator(self._sockets, self._limits, _access_log(settings), _checks_users(engine))
         self._policies = policies.PolicyServer(engine)
         self._rejections = RejectionReports(engine.deps.report_problem)
         self._manager = EnvoyManager(
@@ -649,6 +648,10 @@ class EnvoyDataPlane:
 
     def pages(self) -> dict[str, Action]:
         return with_drain_pages(self, self._pages.pages())
+
+
+def _checks_users(engine: Engine) -> bool:
+    return engine.deps.outbound_users is not None
 
 
 def _access_log(settings: ProxySettings) -> str:

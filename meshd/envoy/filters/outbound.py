@@ -17,7 +17,7 @@ from meshd.envoy.filters.inbound import connection_check
 from meshd.envoy.filters.rbac import ConnectionOrigin
 from meshd.envoy.filters.rbac_matchers import PERMISSIONS
 from meshd.envoy.values import Json
-from meshd.proxy.downstream.browsers import FOREIGN_ORIGIN, LOCAL_SUFFIXES, foreign_host_reason
+from meshd.protocol.snapshot.names import FOREIGN_ORIGIN, LOCAL_SUFFIXES, foreign_host_reason
 
 USER_HEADER: Final = "x-meshd-outbound"
 """The metadata of a call: the addresses of the client and of the proxy."""

@@ -177,3 +177,25 @@ def cluster_text(name: str) -> str:
 def is_editable_header(name: str) -> bool:
     """Request line and host are not normal headers: Envoy rejects changes of them."""
     return not name.startswith(":") and name.lower() != "host"
+
+
+# The ports of ``--bind``, in both data planes.
+
+BIND_PREFIX: Final = "bind_"
+"""The names of the listeners for ``--bind SERVICE:PORT=ADDRESS`` are ``bind_SERVICE_PORT``."""
+LOCAL_SUFFIXES: Final = (".localhost", ".internal", ".cluster.local")
+"""Public DNS has no such names, and none without a dot."""
+FOREIGN_ORIGIN: Final = (
+    "a bound port refuses requests from the pages of other sites: "
+    "remove the Origin header, or let your proxy set X-Forwarded-For"
+)
+
+
+def foreign_host_reason(service: str) -> str:
+    """Why a request with the Host of another site is refused."""
+    return f"a bound port refuses the Host of another site: call it at 127.0.0.1, localhost or {service}"
+
+
+def bound_host(listener: str) -> str:
+    """The service of a listener for ``--bind``; "" for other listeners."""
+    return listener.removeprefix(BIND_PREFIX).rpartition("_")[0] if listener.startswith(BIND_PREFIX) else ""

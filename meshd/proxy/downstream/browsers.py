@@ -12,21 +12,11 @@ from typing import Final
 from meshd.net.address import is_ip_literal, is_loopback
 from meshd.net.http.headers import RequestHead
 from meshd.protocol.snapshot.matching import host_of
+from meshd.protocol.snapshot.names import FOREIGN_ORIGIN, LOCAL_SUFFIXES, foreign_host_reason
 from meshd.request.exchange import Reply
 
 MAX_OTHER_HEAD_SIZE: Final = 1024
 """Protocols that only begin like HTTP have a short first message."""
-LOCAL_SUFFIXES: Final = (".localhost", ".internal", ".cluster.local")
-"""Public DNS has no such names, and none without a dot."""
-FOREIGN_ORIGIN: Final = (
-    "a bound port refuses requests from the pages of other sites: "
-    "remove the Origin header, or let your proxy set X-Forwarded-For"
-)
-
-
-def foreign_host_reason(service: str) -> str:
-    """Why a request with the Host of another site is refused."""
-    return f"a bound port refuses the Host of another site: call it at 127.0.0.1, localhost or {service}"
 
 
 def check_browser_request(request: RequestHead, port: int, service: str) -> Reply | None:

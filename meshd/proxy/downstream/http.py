@@ -58,7 +58,7 @@ from meshd.policy.headers.edits import ResponseEdits
 from meshd.protocol.snapshot.cluster import Peer
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.matching import strip_trailing_dot
-from meshd.protocol.snapshot.names import BLACK_HOLE
+from meshd.protocol.snapshot.names import BLACK_HOLE, bound_host
 from meshd.proxy.config import CompiledConnectionManager, CompiledSnapshot
 from meshd.proxy.downstream.browsers import check_browser_request
 from meshd.proxy.downstream.context import DownstreamContext
@@ -83,7 +83,7 @@ from meshd.proxy.http.router import RouteEntry, not_found
 from meshd.proxy.http.upload import finish_upload, is_upload_wanted
 from meshd.proxy.overload import NEW_WORK_SIZE
 from meshd.proxy.passthrough import cancelled_with, dns_error
-from meshd.proxy.reasons import blocked_host_reason, bound_host
+from meshd.proxy.reasons import blocked_host_reason
 from meshd.request.exchange import ConnectionInfo, Exchange, Reply, Response, record_removed_headers
 from meshd.request.tries import dropped_websocket
 from meshd.telemetry import peers

@@ -33,12 +33,12 @@ from meshd.protocol.messages.reasons import EARLY_END, SERVER_END
 from meshd.protocol.snapshot.instances import MESH_NAME_PREFIX
 from meshd.protocol.snapshot.listener import TcpProxy
 from meshd.protocol.snapshot.matches import Direction
-from meshd.protocol.snapshot.names import BLACK_HOLE, PASSTHROUGH, REMOTE_ALPN, REUSE_OFFER, TCP_OFFER
+from meshd.protocol.snapshot.names import BLACK_HOLE, PASSTHROUGH, REMOTE_ALPN, REUSE_OFFER, TCP_OFFER, bound_host
 from meshd.proxy.config import CompiledFilterChain, CompiledSnapshot
 from meshd.proxy.downstream.attempts import ConnectAttempts
 from meshd.proxy.downstream.forgery import ForgeryCheck
 from meshd.proxy.passthrough import application_host, host_for_connection, host_for_server_name
-from meshd.proxy.reasons import bound_host, closed_connection_reason
+from meshd.proxy.reasons import closed_connection_reason
 from meshd.proxy.runtime import Runtime
 from meshd.proxy.upstream.balancer import RequestSource
 from meshd.proxy.upstream.cluster import PassthroughUpstream, Upstream
