@@ -300,6 +300,7 @@ REFUSED = {
     "reason": "no ALLOW rule matches: AuthorizationPolicy default/ratings-viewer rule 0: source principal: exact "
     "'cluster.local/ns/default/sa/bookinfo-productpage' != 'cluster.local/ns/default/sa/bookinfo-reviews'",
     "answered_by": "authorization",
+    "detail": "rbac_access_denied_matched_policy[none]",
     "host": "",
 }
 REQUESTS = {
