@@ -382,8 +382,7 @@ def _chain(
         if may_carry_requests(spec, chain):
             filters += forgery_filters(origin)
         filters += tcp_filters(chain.tcp, chain_context, context, admission)
-    may_be_direct = bound_port and (matched is None or matched.port)
-    result["filters"] = [*(_user_check(spec, chain, bound_port, context) if may_be_direct else ()), *filters]
+    result["filters"] = [*_user_check(spec, chain, bound_port, context, matched), *filters]
     if chain.tls is not None:
         result["transport_socket"] = downstream_socket(chain.tls, context.sockets, context.peers)
         result["transport_socket_connect_timeout"] = duration(context.limits.handshake_timeout)
@@ -391,8 +390,11 @@ def _chain(
     return result
 
 
-def _user_check(spec: Listener, chain: FilterChain, port: int, context: TranslationContext) -> list[Json]:
-    if not context.checks_users or spec.direction is not Direction.OUTBOUND:
+def _user_check(
+    spec: Listener, chain: FilterChain, port: int, context: TranslationContext, matched: MatchedFilterChain | None
+) -> list[Json]:
+    may_be_direct = port and (matched is None or matched.port)
+    if not (context.checks_users and may_be_direct) or spec.direction is not Direction.OUTBOUND:
         return []
     if chain.tcp is not None and chain.tcp.leads_to_services and (service := bound_host(spec.name)):
         problem = f"every user of this machine can read what {service} sends over TCP before a client's first byte"

@@ -195,10 +195,8 @@ def report(change: Change, plan: Plan, destination: Destination, version: str, t
         return True
     resources = _awaited_names(plan)
     progress = wait_for_version(change.control, WaitRequest(version, resources=tuple(resources)), timeout)
-    errors = _errors(change.control, plan, progress)
-    bypasses = [f"{error.origin}: {error.message}" for error in errors if error.code in BYPASS_CODES]
-    problems = list(_gateway_problems(change, progress))
-    problems += (f"{error.origin}: {error.message}" for error in errors if error.code not in BYPASS_CODES)
+    bypasses, errors = _errors(change.control, plan, progress)
+    problems = [*_gateway_problems(change, progress), *errors]
     has_own_port = site.server.port and not site.server.gateway
     if has_own_port and set(problems) - {_no_gateway(change)}:
         example = f"{'https' if site.https else 'http'}://{site.host}:PORT{site.path}"
@@ -279,11 +277,16 @@ def _gateway_problems(change: Change, progress: WaitResponse) -> Iterator[str]:
     yield from (f"{part.proxy}: {part.problem}; {part.hint}" for part in progress.missing if part.is_certain)
 
 
-def _errors(control: str, plan: Plan, progress: WaitResponse) -> list[FindingRow]:
-    """Those of the written resources, and those of other protections that the site bypasses."""
+def _errors(control: str, plan: Plan, progress: WaitResponse) -> tuple[list[str], list[str]]:
+    """The bypasses and the other errors of the written resources, and of the protections that the site opens."""
     names = _written_names(plan) | {part.resource for part in progress.rejected if part.proxy == CONTROL_PLANE}
-    findings = send_request(control, tuple[FindingRow, ...], "findings?wait=1")
-    return [finding for finding in findings if finding.origin in names and finding.level == "Error"]
+    bypasses: list[str] = []
+    others: list[str] = []
+    for finding in send_request(control, tuple[FindingRow, ...], "findings?wait=1"):
+        if finding.origin in names and finding.level == "Error":
+            errors = bypasses if finding.code in BYPASS_CODES else others
+            errors.append(f"{finding.origin}: {finding.message}")
+    return bypasses, others
 
 
 def _certificate_problems(control: str, host: str, timeout: float, resources: Collection[str]) -> Iterator[str]:

@@ -203,7 +203,8 @@ def _has_tls_listener(meant: Spec) -> bool:
     )
 
 
-def _closed_listeners(meant: Spec) -> list[Spec]:
+def _listener_protocols(meant: Spec) -> dict[tuple[int, str | None], str]:
+    """By each readable port and host."""
     places: dict[tuple[int, str | None], str] = {}
     for listener in meant.get("listeners", ()):
         port, protocol = listener.get("port"), (listener.get("protocol") or "").upper()
@@ -217,6 +218,11 @@ def _closed_listeners(meant: Spec) -> list[Spec]:
             places[port, host] = "HTTPS"
         elif protocol not in {"TCP", "UDP"}:
             places.setdefault((port, host), "HTTP")
+    return places
+
+
+def _closed_listeners(meant: Spec) -> list[Spec]:
+    places = _listener_protocols(meant)
     # A listener for all hosts usually has the redirects for those with TLS.
     tls_hosts = [host for (_, host), protocol in places.items() if protocol == "HTTPS"]
     plain_ports = [port for (port, host), protocol in places.items() if protocol == "HTTP" and host is None]

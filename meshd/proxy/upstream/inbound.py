@@ -118,10 +118,8 @@ def with_tcp_sources(snapshot: Snapshot, find_source: Callable[[str], str]) -> S
     copies: dict[str, str] = {}
     for name in sorted(groups.keys() & clusters.keys()):
         cluster = clusters[name]
-        # A sidecar learns from the handshake that a caller is remote.
-        servers = (endpoint.host for endpoint in groups[name].endpoints if not cluster.uses_mesh_mtls(endpoint))
-        source = next(filter(None, map(find_source, servers)), "")
-        if not source or not needs_remote_source(cluster):
+        source = _tcp_source(cluster, groups[name], find_source)
+        if not source:
             continue
         changed = attrs.evolve(cluster, source_address=source)
         if name in for_http:
@@ -134,6 +132,14 @@ def with_tcp_sources(snapshot: Snapshot, find_source: Callable[[str], str]) -> S
         clusters=tuple(clusters.values()),
         endpoints=(*snapshot.endpoints, *(attrs.evolve(groups[name], cluster=copy) for name, copy in copies.items())),
     )
+
+
+def _tcp_source(cluster: Cluster, group: EndpointGroup, find_source: Callable[[str], str]) -> str:
+    if not needs_remote_source(cluster):
+        return ""
+    # A sidecar learns from the handshake that a caller is remote.
+    servers = (endpoint.host for endpoint in group.endpoints if not cluster.uses_mesh_mtls(endpoint))
+    return next(filter(None, map(find_source, servers)), "")
 
 
 def _routed_clusters(snapshot: Snapshot, table_names: Collection[str]) -> set[str]:
