@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple, cast
+from typing import Final
 
 import trio
 
@@ -10,7 +10,6 @@ from meshd.envoy.filters.outbound import USER_HEADER
 from meshd.envoy.runtime import messages
 from meshd.envoy.runtime.clients import read_address
 from meshd.errors import MeshdError, strip_traceback
-from meshd.net.abc import Connection
 from meshd.net.address import Address
 from meshd.net.grpc.calls import ServerCall
 from meshd.net.grpc.wire import MAX_MESSAGE_SIZE, Code
@@ -21,13 +20,6 @@ from meshd.proxy.downstream.context import log_refused
 
 HEADER: Final = USER_HEADER.encode()
 """Only these calls have it."""
-
-
-class _Addresses(NamedTuple):
-    """All that the check of users reads of a connection."""
-
-    peer: Address
-    local: Address
 
 
 class OutboundServer:
@@ -55,9 +47,10 @@ class OutboundServer:
         """Whether a client may call. A refusal is logged and reported."""
         users = self._deps.outbound_users
         assert users is not None
-        connection = cast("Connection", _Addresses(peer, local))
-        owner = users.find_owner(connection)
-        refusal = None if users.is_allowed_nowait(owner, trio.current_time()) else await users.check(connection, owner)
+        owner = users.find_owner(peer, local)
+        if users.is_allowed_nowait(owner, trio.current_time()):
+            return True
+        refusal = await users.check(peer, local, owner)
         if refusal is not None:
             self._refused_callers.add_local(refusal.client, refusal.reason)
             log_refused(self._deps, str(local), "user", peer, refusal.reason)

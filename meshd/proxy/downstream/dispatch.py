@@ -176,9 +176,9 @@ async def choose_chain(
         return None
     users = context.deps.outbound_users
     if users is not None and not matched.captured and listener.listener.direction is Direction.OUTBOUND:
-        owner = users.find_owner(connection)
+        owner = users.find_owner(connection.peer, connection.local)
         if not users.is_allowed_nowait(owner, context.runtime.now()):
-            refusal = await users.check(connection, owner)
+            refusal = await users.check(connection.peer, connection.local, owner)
             if refusal is not None:
                 await _refuse_user(context, accepted, refusal.client, refusal.reason)
                 return None

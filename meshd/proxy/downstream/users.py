@@ -23,7 +23,6 @@ import trio
 
 from meshd.disk.files import user_name
 from meshd.net import linux
-from meshd.net.abc import Connection
 from meshd.net.access import OVERFLOW_USER, ROOT, TrustedUsers
 from meshd.net.address import Address, is_local_client, is_loopback
 from meshd.net.socket_owners import SocketOwner, find_listening_user
@@ -65,7 +64,8 @@ class OutboundUsers:
 
     settings: UserSettings
     _trusted: TrustedUsers
-    _find_owner: Callable[[Address, Address], SocketOwner | None]
+    find_owner: Callable[[Address, Address], SocketOwner | None]
+    """Gets the addresses of a client and its server. The client may close its socket at any time, so ask only once."""
     _find_listening_user: Callable[[Address], int | None] = find_listening_user
     _unit_directories: tuple[Path, ...] = UNIT_DIRECTORIES
     _allowed: dict[SocketOwner | None, float] = attrs.field(factory=dict, init=False)
@@ -75,18 +75,14 @@ class OutboundUsers:
     _lookup: trio.Lock = attrs.field(factory=trio.Lock, init=False)
     """Other users must not be able to occupy the threads that resolve names."""
 
-    def find_owner(self, connection: Connection) -> SocketOwner | None:
-        """The owner of a new connection. A client may close its socket at any time, so ask only once."""
-        return self._find_owner(connection.peer, connection.local)
-
     def is_allowed_nowait(self, owner: SocketOwner | None, now: float) -> bool:
         """Whether ``check`` has recently allowed this owner."""
         return now < self._allowed.get(owner, now)
 
-    async def check(self, connection: Connection, owner: SocketOwner | None) -> UserRefusal | None:
+    async def check(self, peer: Address, local: Address, owner: SocketOwner | None) -> UserRefusal | None:
         """Why a connection is refused; None if it is allowed."""
         if owner is None:
-            if is_loopback(connection.local.host) or is_local_client(connection.peer, connection.local):
+            if is_loopback(local.host) or is_local_client(peer, local):
                 return _unknown_user("the system does not tell the user of a connection")
             return None
         refusal = await self._check_owner(owner)
