@@ -1,6 +1,7 @@
 """``python -m benchmarks.users``: the CPU time that the check of users adds to a new connection of a sidecar.
 
 Two sidecars take turns, one with the check and one without it. Each connection has one small request.
+They get the arguments of this command, such as ``--envoy envoy``.
 """
 
 from __future__ import annotations
@@ -17,7 +18,9 @@ import time
 from contextlib import ExitStack
 from pathlib import Path
 
-ROUNDS = 200
+from benchmarks.lab import cpu_seconds
+
+ROUNDS = 100
 CONNECTIONS = 25
 """In each round."""
 VARIANTS = {1000: (), 2000: ("--outbound-user", "*")}
@@ -55,7 +58,7 @@ def start(stack: ExitStack, config: Path, offset: int) -> int:
     """Start a sidecar, and return its process ID when it serves."""
     port = PORTS["TCP"] + offset
     command = [sys.executable, "-m", "meshd", "sidecar", f"--service=client{offset}", f"--config={config}"]
-    command += [f"--port-offset={offset}", f"--bind=web.test:81=127.0.0.1:{port}", *VARIANTS[offset]]
+    command += [f"--port-offset={offset}", f"--bind=web.test:81=127.0.0.1:{port}", *VARIANTS[offset], *sys.argv[1:]]
     environ = os.environ | dict.fromkeys(("XDG_STATE_HOME", "XDG_RUNTIME_DIR"), str(config.parent))
     process = stack.enter_context(subprocess.Popen(command, env=environ, stdout=subprocess.DEVNULL))
     stack.callback(process.terminate)
@@ -71,13 +74,12 @@ def start(stack: ExitStack, config: Path, offset: int) -> int:
 
 def measure(pid: int, port: int) -> float:
     """The microseconds of CPU time for one connection."""
-    counters = Path(f"/proc/{pid}/schedstat")
-    before = int(counters.read_text().split()[0])
+    before = cpu_seconds(pid)
     for _ in range(CONNECTIONS):
         call(port)
     # The sidecar still closes the last connection.
     time.sleep(0.002)
-    return (int(counters.read_text().split()[0]) - before) / CONNECTIONS / 1000
+    return (cpu_seconds(pid) - before) / CONNECTIONS * 1e6
 
 
 def main() -> None:
