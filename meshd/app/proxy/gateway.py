@@ -246,7 +246,9 @@ class GatewayRole:
             listeners = ",".join(f"{name}={address}" for name, address in addresses.items())
             return {"listeners": listeners, **self._describe_sites()}
         labels = ", ".join(f"{name}={value}" for name, value in self.settings.workload.labels)
-        return {"listeners": "none", "reason": f"no Gateway has a selector for the labels of this gateway: {labels}"}
+        # The files may have such a Gateway that is invalid or held back.
+        reason = f"no Gateway in force has a selector for the labels of this gateway: {labels}"
+        return {"listeners": "none", "reason": reason}
 
     def _describe_sites(self) -> dict[str, str]:
         if not self.settings.sites:
