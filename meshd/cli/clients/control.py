@@ -271,9 +271,12 @@ def request_error(
     """The error when a control plane does not answer a request. Parameters as for ``query_control_plane``."""
     text = str(error)
     if isinstance(error, ServiceError):
-        field = UNKNOWN_FIELD.match(response_error_message(error.body)) if error.status == 400 else None
+        # The limit for the messages of other servers would cut off the hint.
+        message = response_error_message(error.body, MAX_ERROR_LENGTH)
+        text = text.replace(response_error_message(error.body), message)
+        field = UNKNOWN_FIELD.match(message) if error.status == 400 else None
         if error.status == 400 and field is None:
-            return make_error(response_error_message(error.body, MAX_ERROR_LENGTH)) if make_error else error
+            return make_error(message) if make_error else error
         if field or is_unknown_path(error):
             missing = f"the option {field[1]}" if field else "the request"
             text = f"{service.name} is older than this command and does not support {missing}: update it"

@@ -16,6 +16,7 @@ from meshd.cli.clients.meshes import hot_restart_directory, runtime_directory
 from meshd.cli.clients.state import control_state
 from meshd.control import discovery
 from meshd.errors import MeshdError, StartError
+from meshd.net.clients.service import Service, ServiceError, response_error_message
 from meshd.protocol.messages.proxy import NodesResponse
 from tests.support.fakes.console import Console
 from tests.support.features import needs_features
@@ -146,3 +147,9 @@ def test_a_mesh_of_ones_own_goes_before_the_demo(tmp_path: Path) -> None:
         assert runtime_directory(environ) == demo
         leave_word(own)
         assert runtime_directory(environ) == own
+
+
+def test_a_long_refusal_keeps_its_hint():
+    body = json.dumps({"message": f"the store lacks {'a policy, ' * 40}", "mend": "correct --store"}).encode()
+    error = ServiceError("it", f"responded with status 503: {response_error_message(body)}", status=503, body=body)
+    assert str(control.request_error(Service("it", "http://127.0.0.1:1/"), "", error)).endswith("; correct --store")
