@@ -9,7 +9,7 @@ from typing import Any
 import attrs
 import trio
 
-from meshd.analysis.analyzers.meshd.protections import without_explained
+from meshd.analysis.analyzers.meshd.protections import FAILED_ANALYSIS, without_explained
 from meshd.analysis.protections.analyzer import has_protections
 from meshd.analysis.protections.changes import (
     ProtectionReport,
@@ -54,15 +54,16 @@ class ProtectionFindings:
                 self.findings, self._report, self._documents = (), None, None
                 return
             report, proxies = self._report, _running_proxies(self._nodes)
+            analysis = Contained(Owner.JOB, "analysis")
             if report is None or documents is not self._documents or proxies != report.config.proxies:
-                with Contained(Owner.JOB, "analysis"):
+                with analysis:
                     self._report = await self._work(partial(next_report, report, tuple(documents), mesh, proxies))
                     self._documents = documents
             findings = () if self._report is None else with_bypass_errors(self._report.findings)
             findings = without_restarting(findings, mesh, self._nodes.recently_gone())
-            with Contained(Owner.JOB, "analysis"):
+            with analysis:
                 findings += await exposure_findings(self._publisher, self._nodes, documents)
-            self.findings = findings
+            self.findings = findings if analysis.error is None else (*findings, FAILED_ANALYSIS)
 
     async def of_change(
         self, before: tuple[Document, ...], meshes: PlannedMeshes, known: tuple[Finding, ...]

@@ -15,7 +15,7 @@ import trio
 from meshd.config.documents.version import VERSION_LENGTH
 from meshd.config.kinds.aliases import kinds_named
 from meshd.config.kinds.problems import Level
-from meshd.config.model.findings import HELD_BACK, KEPT_WITHOUT_FILE, Finding
+from meshd.config.model.findings import HELD_BACK, KEPT_WITHOUT_FILE, NOT_ANALYZED, Finding
 from meshd.config.model.mesh import Mesh
 from meshd.config.yaml.document import Document, Key
 from meshd.config.yaml.protections import PROTECTION_KINDS
@@ -325,10 +325,10 @@ class ChangeApi:
         missing = await self.rollout.missing_parts(own)
         if needs_store and (problem := self.rollout.facts.store_problem()):
             missing += (MissingPart(CONTROL_PLANE, (), f"it does not follow its store: {problem}", CHECK_HINT),)
-        protection_errors = await self._protection_errors() if response.done else []
-        if protection_errors is None:
+        protection_errors, is_analyzed = await self._protection_errors() if response.done else ([], True)
+        if not is_analyzed:
             missing += (MissingPart(CONTROL_PLANE, (), "it has not analyzed the protections yet", CHECK_HINT),)
-        errors = list(dict.fromkeys((*self.changer.deps.errors(), *(protection_errors or ()))))
+        errors = list(dict.fromkeys((*self.changer.deps.errors(), *protection_errors)))
         # The kept resources must not hide the errors that keep them.
         errors.sort(key=lambda error: error.code in (KEPT_WITHOUT_FILE, HELD_BACK))
         deleted = set(own).difference(str(each.key) for each in self.changer.deps.documents()) if errors else ()
@@ -348,17 +348,19 @@ class ChangeApi:
             missing=missing,
         )
 
-    async def _protection_errors(self) -> list[Finding] | None:
-        """Return why valid protections do not protect, such as a bypass; None if the analysis has not finished."""
+    async def _protection_errors(self) -> tuple[list[Finding], bool]:
+        """Return why valid protections do not protect, such as a bypass, and whether the analysis is complete."""
         documents = self.changer.deps.documents()
         protections = {str(each.key) for each in documents if each.kind in PROTECTION_KINDS}
         if not protections:
-            return []
+            return [], True
         with trio.move_on_after(ANALYSIS_TIMEOUT), suppress(Refusal):
-            errors = (finding for finding in await self.rollout.facts.findings() if finding.level is Level.ERROR)
+            findings = list(await self.rollout.facts.findings())
             # ``rejected_parts`` has the reports of proxies.
-            return [error for error in errors if error.resource in protections and error.code != UNFULFILLED]
-        return None
+            errors = (each for each in findings if each.level is Level.ERROR and each.code != UNFULFILLED)
+            is_complete = not any((each.code, each.level) == (NOT_ANALYZED, Level.WARNING) for each in findings)
+            return [error for error in errors if error.resource in protections], is_complete
+        return [], False
 
     async def _change_response(self, done: ChangeResult, options: ChangeOptions) -> ChangeResponse:
         """Return the result of a change.

@@ -252,6 +252,20 @@ async def test_a_protection_with_an_error_of_the_analysis_is_not_in_force(mesh, 
     assert await succeeds(shop, text=deny("productpage"))
 
 
+@pytest.mark.parametrize("step", ["next_report", "exposure_findings"])
+async def test_a_failed_analysis_confirms_no_protection(mesh, open_shop, monkeypatch, expected_bugs, step):
+    shop = await open_shop(mesh)
+    with monkeypatch.context() as patches:
+        patches.setattr(f"meshd.app.control.protections.{step}", lambda *_: 1 / 0)
+        await shop.apply(deny("reviews"))
+        response = await wait(shop, 3)
+    assert [(part.problem, part.is_certain) for part in response.missing] == [
+        ("it has not analyzed the protections yet", False)
+    ]
+    assert expected_bugs()
+    assert await succeeds(shop)
+
+
 async def test_a_bypass_fails_the_route_that_opens_it_and_warns_others(mesh, open_shop):
     shop = await open_shop(mesh)
     mesh.gateway()

@@ -12,7 +12,7 @@ from meshd.analysis.analyzers.meshd.authz import AUTHORIZER_NOT_CALLED, SERVICE_
 from meshd.analysis.analyzers.meshd.policies import OVERRIDDEN, ROOT_SELECTOR, SELECTS_NOTHING
 from meshd.config.kinds.problems import Level
 from meshd.config.model.codes import Code
-from meshd.config.model.findings import Finding
+from meshd.config.model.findings import NOT_ANALYZED, Finding
 
 PROTECTS_NO_WORKLOAD: Final = Code(
     "MD0068",
@@ -98,6 +98,12 @@ SELECTOR_CODES: Final = (NO_WORKLOADS.code, SELECTS_NOTHING.code)
 """The analyzers' codes for the same problem as ``PROTECTS_NO_WORKLOAD``."""
 BYPASS_CODES: Final = (REWRITE_BYPASSES.code, NEEDS_HTTP.code, UNPROTECTED_WAY.code)
 """With these, meshd knows a request that reaches what a policy protects without passing it."""
+FAILED_ANALYSIS: Final = Finding(
+    NOT_ANALYZED,
+    Level.WARNING,
+    "a bug in meshd ended the analysis of the protections, so their findings may be missing or out of date",
+)
+"""Without it, a protection that was never checked would seem to work."""
 
 _CAUSES: Final = {
     PROTECTS_NO_WORKLOAD.code: (PROTECTS_NO_WORKLOAD.code, *SELECTOR_CODES, ROOT_SELECTOR.code),

@@ -16,7 +16,7 @@ import attrs
 from meshd.analysis.analyzers.differences import ProxyDifferences, reported_findings
 from meshd.analysis.analyzers.incremental import IncrementalAnalysis
 from meshd.analysis.analyzers.meshd.envoy import documents_for_envoy
-from meshd.analysis.analyzers.meshd.protections import without_explained
+from meshd.analysis.analyzers.meshd.protections import FAILED_ANALYSIS, without_explained
 from meshd.app.findings import FindingLog, error_lines, without_applied_trust_domain
 from meshd.app.proxy.status import Diagnostics
 from meshd.certs.spiffe.svid import IdentitySource, SecretMaterial
@@ -231,11 +231,13 @@ class LocalCompiler:
             return
         from meshd.analysis.protections.findings import standalone_findings
 
-        with Contained(Owner.JOB, "analysis"):
+        with Contained(Owner.JOB, "analysis") as analysis:
             findings, self._selecting = standalone_findings(
                 documents, mesh, self._scope, has_identity=self._has_node_agent
             )
             self._protection_findings = without_explained(findings, self._cross_findings)
+        if analysis.error is not None:
+            self._protection_findings = (FAILED_ANALYSIS,)
 
     def _apply_mesh(self, merged: MergeResult, mesh: Mesh) -> None:
         snapshot = compile_snapshot(mesh, self._scope, self._flow)

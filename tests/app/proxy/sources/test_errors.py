@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+
 import pytest
 import trio
 
@@ -9,6 +11,7 @@ from meshd.app.control.store_url import check_store
 from meshd.config.documents.starter import MINIMAL_GATEWAY
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.errors import StartError
+from tests.support.builders.resources import app_policy
 from tests.support.mesh.static import load_static_source
 
 FILES = [
@@ -84,3 +87,13 @@ def test_a_missing_file_or_store_points_to_init(tmp_path):
     assert "no such file or directory; `meshd init`" in error_of(tmp_path / "gw.yaml")
     with pytest.raises(StartError, match="meshd init"):
         check_store(tmp_path / "config")
+
+
+async def test_a_failed_analysis_is_among_the_findings(tmp_path, monkeypatch, expected_bugs):
+    monkeypatch.setattr("meshd.analysis.protections.findings.standalone_findings", lambda *_, **__: 1 / 0)
+    file = tmp_path / "gw.yaml"
+    file.write_text(MINIMAL_GATEWAY + app_policy("AuthorizationPolicy", "edge"))
+    source = load_static_source(file, ProxyAttributes(kind="gateway", labels=(("app", "edge"),)), lambda _: None)
+    rows = json.loads((await source.pages()["/findings"].page({})).body)
+    assert ("MD0199", "Warning") in [(row["code"], row["level"]) for row in rows]
+    assert expected_bugs()
