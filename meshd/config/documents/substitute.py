@@ -333,7 +333,8 @@ def _authorization_substitutes(spec: Spec, error_paths: set[Path]) -> Iterator[S
     selection = {name: spec[name] for name in SELECTION_FIELDS if name in spec}
     named = with_field_names(spec, AuthorizationPolicy)
     action = named.get("action") or "ALLOW"
-    if action == "AUDIT" or (action in ("DENY", "CUSTOM") and not named.get("rules")):
+    spelling = _text(_unwrapped(action)).upper()
+    if spelling == "AUDIT" or (action in ("DENY", "CUSTOM") and not named.get("rules")):
         # Such policies never reject requests, with or without errors.
         return
     rule_paths = {path for path in error_paths if path[:2] == ("spec", "rules")}
@@ -346,7 +347,7 @@ def _authorization_substitutes(spec: Spec, error_paths: set[Path]) -> Iterator[S
             # The authorizer is not known.
             yield {**selection, "action": "DENY", "rules": rules}
     # A policy without rules denies nothing that another ALLOW policy allows.
-    denies = similar_names(_text(_unwrapped(action)).upper(), Action) not in (["ALLOW"], ["AUDIT"])
+    denies = similar_names(spelling, Action) != ["ALLOW"]
     yield {**selection, "action": "DENY", "rules": [{}]} if denies else selection
 
 

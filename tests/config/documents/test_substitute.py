@@ -83,6 +83,7 @@ async def test_what_cannot_be_read_refuses(mesh: Mesh, text: str, allowed: str, 
         "  targetRefs: [{kind: 7}]\n  rules: []\n",
         REVIEWS + "  action: DENY\n",
         REVIEWS + "  action: AUDIT\n  rules: [{when: [{key: no, values: [a]}]}]\n",
+        REVIEWS + "  action: audit\n  rules: [{}]\n",
     ],
 )
 def test_none_where_it_is_not_known_whom_it_would_refuse(text: str) -> None:
@@ -114,6 +115,7 @@ def test_the_number_of_errors_does_not_change_the_substitute(condition: str) -> 
     "text",
     [
         "  action: deny\n  rules: [{to: [{operation: {paths: [/a]}}]}]\n",
+        "  action: AUTH\n  rules: [{to: [{operation: {paths: [/a]}}]}]\n",
         "  action: DENY\n  rulse: []\n  rules: [{to: [{operation: {paths: [/a]}}]}]\n",
         "  action: DENY\n  rules: [{too: []}, {when: [{key: nothing, values: [x]}]}]\n",
     ],
