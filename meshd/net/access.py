@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import logging
 import os
+import pwd
 import socket
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
@@ -66,8 +67,6 @@ class Headers(Protocol):
 
 def find_groups(user: int) -> list[int]:
     """The groups of a user in the system's database. This may block, for example with LDAP."""
-    import pwd
-
     try:
         entry = pwd.getpwuid(user)
         return os.getgrouplist(entry.pw_name, entry.pw_gid)
