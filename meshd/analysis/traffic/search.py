@@ -2,6 +2,8 @@
 
 The search starts with the plain request. Each proxy on its way has choices, which lead to further requests. These may
 reach other proxies with more choices. The search ends when no request finds a new one.
+
+A record has the headers after all changes by proxies. Where a rule changes one, the caller may have sent another value.
 """
 
 from __future__ import annotations
@@ -46,17 +48,26 @@ from meshd.analysis.traffic.variants import (
     plain_request,
 )
 from meshd.errors import ConfigError
+from meshd.masking import MASK
 from meshd.net.address import Address
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.protocol.messages.calls import CallKind
 from meshd.protocol.snapshot.chains import select_chain
-from meshd.protocol.snapshot.filters import FilterSpec, HeaderPolicies, InsertedFilter, TokenRequirements, TokenRules
+from meshd.protocol.snapshot.filters import (
+    FilterSpec,
+    HeaderEdit,
+    HeaderPolicies,
+    HeaderRule,
+    InsertedFilter,
+    TokenRequirements,
+    TokenRules,
+)
 from meshd.protocol.snapshot.listener import FilterChain, Listener
-from meshd.protocol.snapshot.matches import Direction, MatchKind, StringMatch
+from meshd.protocol.snapshot.matches import Direction, HeaderOperations, MatchKind, StringMatch
 from meshd.protocol.snapshot.pcre import needs_pcre
 from meshd.protocol.snapshot.route import Forward, Route
 from meshd.request.exchange import ConnectionInfo, Exchange, namespace_of
-from meshd.telemetry.calls.paths import PLACEHOLDER
+from meshd.telemetry.calls.paths import PLACEHOLDER, fold_value
 
 _LOOPBACK: Final = ("127.0.0.0/8", "::1/128")
 _TOKEN_PARTS: Final = frozenset({Place.TOKEN, Place.CLAIM})
@@ -103,6 +114,8 @@ class _Rules:
     hosts: tuple[StringMatch, ...]
     verifies_tokens: bool
     changes_requests: bool
+    edited_headers: frozenset[str]
+    """The headers that one of the routes or filters can set or remove."""
 
     @classmethod
     def of(
@@ -121,7 +134,11 @@ class _Rules:
         if pattern := _rewrite_pattern(route):
             # The paths without a match stay as they are.
             paths.append(StringMatch(MatchKind.REGEX, f".*(?:{pattern}).*", decoded=needs_pcre(pattern)))
-        header_rules = (rule for each in filters if isinstance(each, HeaderPolicies) for rule in each.rules)
+        header_rules = [rule for each in filters if isinstance(each, HeaderPolicies) for rule in each.rules]
+        edits = [each.request for each in (*header_rules, *filters) if isinstance(each, HeaderRule | HeaderEdit)]
+        edits += (each.request_headers for each in routes)
+        forwards = (each.action for each in routes if isinstance(each.action, Forward))
+        edits += (target.request_headers for each in forwards for target in each.clusters)
         return cls(
             chain,
             routes,
@@ -130,7 +147,13 @@ class _Rules:
             tuple(dict.fromkeys(match for each in clauses for match in each.hosts)),
             any(isinstance(each, TokenRules | TokenRequirements) for each in filters),
             any(map(changes_requests, header_rules)),
+            frozenset(name.lower() for each in edits for name in _edited_names(each)),
         )
+
+
+def _edited_names(edit: HeaderOperations) -> Iterator[str]:
+    yield from edit.remove
+    yield from (name for name, _ in (*edit.set, *edit.add, *edit.set_if_present, *edit.add_if_absent))
 
 
 def _rewrite_pattern(route: Route | None) -> str:
@@ -269,6 +292,19 @@ class VariantSearch:
             TimeLimitReached: The time is over.
         """
         self._arrivals.clear()
+        variants, coverages = self._search(kind)
+        rules = {arrival.rules for variant in variants for arrival in variant.old_arrivals}
+        edited = {name: value for name, value in kind.headers if any(name in each.edited_headers for each in rules)}
+        if edited:
+            unedited = tuple(pair for pair in kind.headers if pair[0] not in edited)
+            others, other_coverages = self._search(attrs.evolve(kind, headers=unedited))
+            if others := [each for each in others if _is_edited_to(each, edited)]:
+                variants += others
+                coverages |= other_coverages
+        return Variants(variants, _unproven_part(variants, coverages))
+
+    def _search(self, kind: CallKind) -> tuple[list[Variant], set[tuple[Part, Coverage]]]:
+        """The requests that a caller sends with the headers of a kind."""
         plain = plain_request(kind)
         options: dict[Part, dict[Value, None]] = {
             PATH: {plain.path: None},
@@ -291,7 +327,7 @@ class VariantSearch:
                     options[PATH] |= dict.fromkeys(paths)
                     coverages.add((PATH, coverage))
                 options[HOST] |= dict.fromkeys(_hosts(kind, arrivals))
-        return Variants(variants, _unproven_part(variants, coverages))
+        return variants, coverages
 
     def _variants_of(
         self, kind: CallKind, start: PossibleRequest
@@ -383,6 +419,18 @@ class VariantSearch:
         for labels in self.before.callers.labels_of(kind.caller) or [{}, *compared]:
             by_matches.setdefault(tuple(each.items() <= labels.items() for each in compared), json.dumps(labels))
         return list(by_matches.values())
+
+
+def _is_edited_to(variant: Variant, recorded: Mapping[str, str]) -> bool:
+    """Whether the present configuration changes some headers of a request to their recorded values."""
+
+    def are_recorded(headers: Mapping[str, str]) -> bool:
+        values = ((headers.get(name, ""), value) for name, value in recorded.items())
+        return all(real if MASK in value else fold_value(real) == value for real, value in values)
+
+    sent = dict(variant.request.options.headers)
+    seen = (dict(hop.decision.headers or hop.call.headers) for hop in variant.before.hops)
+    return any(are_recorded(each) and any(each.get(name) != sent.get(name) for name in recorded) for each in seen)
 
 
 def _forwarded(outcome: CallOutcome) -> list[object]:

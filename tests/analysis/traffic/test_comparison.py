@@ -364,3 +364,50 @@ def test_a_list_or_a_password_closes_only_its_scope(kind: str, fields: str, stat
     assert found.unknown
     assert list(failure_text(found)) == []
     assert changed(new, attrs.evolve(GET, path="/books")).unknown == ()
+
+
+SETS_TEAM = "headers: {request: {set: {x-team: %s}}}"
+TO_REVIEWS = "destination: {host: reviews}"
+
+
+@pytest.mark.fast_sample(1)
+@pytest.mark.parametrize(("value", "recorded"), [("a", "a"), ("'123456'", "*")])
+@pytest.mark.parametrize(
+    "rule", [f"{{{SETS_TEAM}, route: [{{{TO_REVIEWS}}}]}}", f"{{route: [{{{TO_REVIEWS}, {SETS_TEAM}}}]}}"]
+)
+def test_a_recorded_header_may_come_from_a_route(rule: str, value: str, recorded: str) -> None:
+    needs = policy(f'[{{when: [{{key: "request.headers[x-team]", values: [{value}]}}]}}]') + "---"
+    old = needs + routes(f"[{rule % value}]")
+    kind = attrs.evolve(GET, headers=(("x-team", recorded),))
+    removed = changed(needs + routes(f"[{{route: [{{{TO_REVIEWS}}}]}}]"), kind, old=old)
+    assert (removed.failing, len(removed.unknown)) == (0, 1)
+    assert changed(needs + routes(f"[{rule % 'b'}]"), kind, old=old).failing == 100
+    renamed = changed(needs + routes(f"[{{name: other, {rule[1:] % value}]"), kind, old=old)
+    assert (renamed.affected, renamed.unknown) == ((), ())
+
+
+@pytest.mark.slow
+def test_a_header_that_is_missing_in_the_record_may_have_been_removed() -> None:
+    denies = policy('[{when: [{key: "request.headers[x-team]", values: [a]}]}]', "DENY") + "---"
+    old = denies + routes(f"[{{headers: {{request: {{remove: [x-team]}}}}, route: [{{{TO_REVIEWS}}}]}}]")
+    found = changed(denies, attrs.evolve(GET, headers=(("x-team", ""),)), old=old)
+    assert effects(found) == [("would get 403", 100, "with header x-team: ***")]
+
+
+@pytest.mark.slow
+def test_a_recorded_header_may_come_from_a_gateway() -> None:
+    needs = policy('[{when: [{key: "request.headers[x-team]", values: [a]}]}]') + "---"
+    old = INGRESS.replace("rewrite: {uri: /}", f"rewrite: {{uri: /}}\n    {SETS_TEAM % 'a'}")
+    door = "istio-system/istio-ingressgateway"
+    kind = CallKind("shop.example.com", 443, "", "GET", "/api/a", gateway=door, headers=(("x-team", "a"),), status=200)
+    (unknown,) = changed(needs + INGRESS, kind, old=needs + old).unknown
+    assert "depends on the header x-team" in str(unknown)
+
+
+@pytest.mark.slow
+def test_the_header_of_another_route_does_not_make_a_record_uncertain() -> None:
+    other = f"{{match: [{{uri: {{exact: /other}}}}], {SETS_TEAM % 'a'}, route: [{{{TO_REVIEWS}}}]}}"
+    old = routes(f"[{other}, {{route: [{{{TO_REVIEWS}}}]}}]")
+    needs = policy('[{when: [{key: "request.headers[x-team]", values: [a]}]}]') + "---"
+    found = changed(needs + old, attrs.evolve(GET, headers=(("x-team", "a"),)), old=old)
+    assert (found.affected, found.unknown) == ((), ())
