@@ -32,7 +32,7 @@ from meshd.protocol.snapshot.matching import host_of
 from meshd.request.exchange import PROBE_HEADER, ConnectionInfo, Exchange, is_probe
 from meshd.telemetry.calls.outcomes import is_stream
 from meshd.telemetry.calls.paths import fold_path, fold_value
-from meshd.telemetry.calls.service import called_service, other_host
+from meshd.telemetry.calls.service import called_service, other_host, routed_service
 from meshd.telemetry.metrics.labels import intended_cluster
 from meshd.telemetry.observers import ObserverContext, Reader, unmarked
 from meshd.telemetry.tunnels import is_opened_tunnel
@@ -295,7 +295,9 @@ def kind_of(node: Peer, served: Mapping[str, str], exchange: Exchange, names: Co
     elif exchange.upstream_mtls and NOT_SENT.isdisjoint(flag.value for flag in exchange.flags):
         return None
     else:
-        service, port = called_service(cluster) or (host or connection.tunnel_host, connection.local.port)
+        # A redirect has no cluster, and the caller may have used only a local port of its sidecar.
+        called = called_service(cluster) if cluster else routed_service(exchange.virtual_host)
+        service, port = called or (host or connection.tunnel_host, connection.local.port)
         caller = node.principal.removeprefix("spiffe://")
     path = request.headers.get(_ORIGINAL_PATH) or exchange.original_path or request.target
     try:

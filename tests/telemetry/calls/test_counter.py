@@ -114,6 +114,16 @@ def test_a_caller_counts_only_what_no_service_sees() -> None:
     ]
 
 
+@pytest.mark.parametrize(
+    ("virtual_host", "called"), [(f"{HOST}:80", (HOST, 80, "127.0.0.1")), ("allow_any", ("127.0.0.1", 15001, ""))]
+)
+def test_a_redirect_counts_for_the_service_of_its_route(virtual_host: str, called: tuple[str, int, str]) -> None:
+    redirected = exchange(Direction.OUTBOUND, cluster="", route=None, virtual_host=virtual_host, status=301)
+    redirected.request.authority = b"127.0.0.1:37241"
+    (found,) = counted(redirected)
+    assert (found.kind.service, found.kind.port, found.kind.host) == called
+
+
 def test_a_gateway_counts_requests_from_outside() -> None:
     door = exchange(Direction.GATEWAY)
     door.connection = attrs.evolve(door.connection, listener="0.0.0.0_8080")
