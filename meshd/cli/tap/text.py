@@ -12,7 +12,7 @@ from typing import Final
 
 from meshd.durations import describe_milliseconds
 from meshd.protocol.messages.recorder import RecordedRequest
-from meshd.telemetry.calls.facts import hop_facts, request_line
+from meshd.telemetry.calls.facts import grpc_failure_text, hop_facts, request_line
 from meshd.telemetry.calls.summary import RequestSummary
 from meshd.text import printable, wrap_text
 
@@ -33,7 +33,7 @@ def record_line(proxy: str, record: RecordedRequest, width: int, zone: Zone = UT
 
     With 0 it has no limit and contains full names, for other programs.
     """
-    status = " ".join(filter(None, [str(record.status or "-"), ",".join(record.flags)]))
+    status = " ".join(filter(None, [str(record.status or "-"), grpc_failure_text(record), ",".join(record.flags)]))
     text = printable(
         f"{_format_start_time(record, zone)[:8]} {record.id[:SHORT_ID_LENGTH] or '-':{SHORT_ID_LENGTH}} {_truncate(proxy, 12) if width else proxy:12}"
         f" {_DIRECTIONS.get(record.direction, '-'):3} {status:7} {record.duration_ms:5.0f} {request_line(proxy, record)}"

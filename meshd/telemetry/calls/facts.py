@@ -70,6 +70,16 @@ def status_text(record: RecordedRequest) -> str:
     return str(record.status) if record.status else "no response"
 
 
+def grpc_failure_text(record: RecordedRequest) -> str:
+    """``gRPC 14`` for a failed gRPC call, whose HTTP status is usually 200; else ""."""
+    return f"gRPC {record.grpc_status}" if record.grpc_status > 0 else ""
+
+
+def result_text(record: RecordedRequest) -> str:
+    """``status_text``, with the status of a failed gRPC call."""
+    return f"{status_text(record)} {grpc_failure_text(record)}".rstrip()
+
+
 def hop_facts(proxy: str, record: RecordedRequest) -> list[tuple[str, str]]:
     """The named facts of a hop, in their order in time."""
     return [(name, text) for name, text in _facts(proxy, record) if text]

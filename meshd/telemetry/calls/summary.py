@@ -9,10 +9,11 @@ from typing import Final
 import attrs
 
 from meshd.durations import describe_milliseconds
+from meshd.errors import ResponseFlag
 from meshd.protocol.messages import outcomes
 from meshd.protocol.messages.recorder import RecordedRequest
 from meshd.protocol.snapshot.names import SPECIAL, cluster_text
-from meshd.telemetry.calls.facts import status_text
+from meshd.telemetry.calls.facts import flag_meaning, result_text, status_text
 from meshd.telemetry.calls.hops import Hop, HopNode, build_tree, has_failed, outcome_of
 
 _FORWARDED: Final = "via_upstream"
@@ -60,7 +61,8 @@ def summarize_request(hops: Iterable[Hop], *, is_cut: bool = False) -> RequestSu
     decisions = tuple(_decisions(nodes))
     has_failed_hop = any(has_failed(node.record) for node in nodes)
     level = level_of(first)
-    result = f"{status_text(first)} after {describe_milliseconds(first.duration_ms)}"
+    ending = status_text(first) if first.method else f"The connection {'failed' if has_failed(first) else 'ended'}"
+    result = f"{ending} after {describe_milliseconds(first.duration_ms)}"
     if first.grpc_status > 0:
         result += f", with gRPC status {first.grpc_status}"
     if level is Level.GOOD and has_failed_hop:
@@ -83,14 +85,24 @@ def level_of(record: RecordedRequest) -> Level:
 
 def _decisions(nodes: Sequence[HopNode]) -> Iterator[str]:
     for node in nodes:
+        if _passes_failure_on(node):
+            continue
         record, subject = node.record, f"Hop {node.number}, {node.hop.proxy},"
         sentence = record.reason or record.failure or (record.detail if record.answered_by else "")
         if sentence and not record.method:
             yield f"{subject} closed the connection: {sentence}"
         elif sentence:
-            yield f"{subject} decided {status_text(record)}: {sentence}"
+            yield f"{subject} decided {result_text(record)}: {sentence}"
         elif record.tries:
             yield f"{subject} made {record.attempts} attempts."
+
+
+def _passes_failure_on(node: HopNode) -> bool:
+    """Whether an application has responded, at the first attempt, with the error of one of its own calls."""
+    record = node.record
+    if not node.is_inbound or record.detail != _FORWARDED or record.tries:
+        return False
+    return any(has_failed(child.record) and result_text(child.record) == result_text(record) for child in node.children)
 
 
 def _find_conclusions(nodes: Sequence[HopNode]) -> list[Conclusion]:
@@ -166,7 +178,9 @@ def _describe_failure(node: HopNode) -> Conclusion:
 def _describe_slowest(node: HopNode) -> Conclusion:
     record = node.record
     headline = f"Slowest hop: {_place(node)}: {describe_milliseconds(_own_ms(node))} of its own."
-    if node.is_inbound:
+    if ResponseFlag.DELAY_INJECTED in record.flags:
+        details = flag_meaning(ResponseFlag.DELAY_INJECTED)
+    elif node.is_inbound:
         details = "this includes any wait for calls without this request's ID, such as over TCP or HTTPS"
     elif node.children:
         details = "this time passed in the proxy or the network, or in attempts without a record"

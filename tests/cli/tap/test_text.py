@@ -113,3 +113,9 @@ def test_a_local_port_is_shown_as_its_service(fields: dict[str, str], host: str)
     details = "\n".join(request_details(summarize_request([Hop("sidecar default/api-v1", record)]), 200))
     assert details.startswith(f"GET {host}/")
     assert record.authority in details
+
+
+@pytest.mark.parametrize(("grpc_status", "status"), [(14, "200 gRPC 14"), (0, "200"), (-1, "200")])
+def test_a_line_shows_a_failed_grpc_call(grpc_status: int, status: str) -> None:
+    record = recorded(finished(), status=200, grpc_status=grpc_status, flags=(), duration_ms=12)
+    assert f" out {status:7}    12 " in record_line("web", record, 0)

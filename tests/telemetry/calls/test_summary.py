@@ -153,3 +153,34 @@ def test_the_summary_and_the_output_end_with_it() -> None:
     _, summary, *_, last = "\n".join(request_details(summarize_request(hops), 200)).split("\n\n")
     assert summary.splitlines()[-1] == last
     assert last.startswith("Deepest failed hop: 2, sidecar default/stock")
+
+
+def test_an_application_that_passes_an_error_on_has_not_decided_it() -> None:
+    def deciding(first_status: int) -> list[str]:
+        hops = [
+            hop("web", "web", 0, 100, status=first_status, reason="read its log"),
+            hop("web", "stock", 10, 50, status=500),
+            hop("stock", "stock", 11, 49, status=500, reason="read its log"),
+        ]
+        return [sentence.partition(",")[0] for sentence in summarize_request(hops).decisions]
+
+    assert deciding(500) == ["Hop 3"]
+    assert deciding(502) == ["Hop 1", "Hop 3"]
+
+
+def test_the_decision_about_a_grpc_call_has_its_status() -> None:
+    refused = hop("web", "stock", 0, 5, grpc_status=7, detail="rbac_access_denied", reason="denied")
+    assert summarize_request([refused]).decisions == ("Hop 1, sidecar default/web, decided 200 gRPC 7: denied",)
+
+
+def test_an_injected_delay_is_named() -> None:
+    for server in ([], [hop("stock", "stock", 990, 999)]):
+        assert conclude(hop("web", "stock", 0, 1000, flags=["DI"]), *server).endswith(
+            "fault injection delayed the request"
+        )
+
+
+@pytest.mark.parametrize(("flags", "result"), [(["UF"], "failed"), ([], "ended")])
+def test_the_result_of_a_connection(flags: list[str], result: str) -> None:
+    connection = hop("web", "db", 0, 5, method="", status=0, flags=flags)
+    assert summarize_request([connection]).result == f"The connection {result} after 5 ms."

@@ -15,7 +15,7 @@ from meshd.control.api.requests import Refusal
 from meshd.control.registry.status import named_nodes, workload_of
 from meshd.protocol.messages.graph import NOT_SENT
 from meshd.protocol.messages.recorder import MAX_TAP_REQUESTS, ProxyTapResult, RecordedRequest, TapRequest, TapResponse
-from meshd.telemetry.calls.facts import flag_meaning, hop_facts, request_line, status_text
+from meshd.telemetry.calls.facts import flag_meaning, hop_facts, request_line, result_text
 from meshd.telemetry.calls.hops import Hop, HopNode, build_tree, group_by_request, has_failed
 from meshd.telemetry.calls.paths import fold_path
 from meshd.telemetry.calls.summary import level_of, summarize_request
@@ -179,16 +179,13 @@ def _key(hop: Hop) -> str:
 
 def _row(hop: Hop) -> dict[str, Any]:
     record = hop.record
-    status = status_text(record)
-    if record.grpc_status > 0:
-        status += f" gRPC {record.grpc_status}"
     return {
         "key": _key(hop),
         "id": record.id,
         "proxy": hop.proxy,
         "direction": record.direction,
         "request": request_line(hop.proxy, record),
-        "status": status,
+        "status": result_text(record),
         "level": level_of(record),
         "flags": {flag: flag_meaning(flag) for flag in record.flags},
         "started": record.started,
