@@ -303,7 +303,9 @@ class HttpConnection:
             return None
         self._context.deps.log_default("a request was refused", refusal.reason, self.info.peer)
         self._context.refused_callers.add_local("a browser", refusal.reason)
-        exchange.grpc = is_grpc(exchange.request.headers.get(b"content-type"))
+        headers = exchange.request.headers
+        exchange.grpc = is_grpc(headers.get(b"content-type"))
+        exchange.request_id = headers.get(b"x-request-id") or self._context.runtime.request_ids.take()
         return local_response(exchange, refusal)
 
     def _prepare_request(self, exchange: ProxyExchange) -> Response | None:
