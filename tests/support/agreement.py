@@ -2,6 +2,7 @@
 
 The proxy only notes its requests. The dry runs follow after the test, so they change neither its logs nor its
 measurements. ``_is_describable`` and ``_is_unpredictable`` say what a dry run cannot know. No test is exempt.
+If a new filter fails this check, give it an ``explain`` method that decides, or that records an uncertain step.
 """
 
 from __future__ import annotations

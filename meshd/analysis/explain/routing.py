@@ -20,7 +20,7 @@ from meshd.analysis.explain.decision import (
     RouteTaken,
     Verdict,
 )
-from meshd.analysis.explain.request import Call, Protocol, Tls
+from meshd.analysis.explain.request import Call, Protocol, Tls, split_authority
 from meshd.analysis.explain.walk import Walk, build_dry_filters, new_context
 from meshd.caches import put_or_reset
 from meshd.errors import ProtocolError
@@ -383,7 +383,9 @@ def _parse_head(call: Call, accepted: AcceptedConnection) -> RequestHead:
     Raises:
         ProtocolError: A proxy refuses this head.
     """
-    target = str(Address(call.host, call.port)) if call.method == "CONNECT" else call.target
+    target = call.target
+    if call.method == "CONNECT":
+        target = str(Address(call.host, split_authority(call.authority)[1] or call.port))
     lines = [f"{call.method} {target} HTTP/1.1", f"host: {call.authority}", *map(": ".join, call.headers), "", ""]
     raw = "\r\n".join(lines).encode()
     secure = accepted.info.tls

@@ -38,6 +38,8 @@ from meshd.protocol.snapshot.rules import AuthorizationRule, Operation, Source
 from meshd.request.exchange import ConnectionInfo, Exchange, NamedFilter
 
 ALL_TRAFFIC: Final = AuthorizationRule()
+_CONNECTION_KEYS: Final = ("source.principal", "source.namespace", "destination.port")
+"""The conditions that an anonymous client cannot choose, and that a sample request has."""
 ANY_LABEL: Final = "any-name"
 """Replaces the wildcard of a host in a sample request."""
 _STRANGER: Final = Address("11.22.33.44", 0)
@@ -261,6 +263,17 @@ def _is_everyone(source: Source) -> bool:
     has_other_fields = attrs.evolve(source, ip_blocks=(), remote_ip_blocks=()) != Source()
     is_one_list = not (source.ip_blocks and source.remote_ip_blocks)
     return not has_other_fields and is_one_list and (not blocks or "0.0.0.0/0" in blocks)
+
+
+def judges_strangers(rule: AuthorizationRule) -> bool:
+    """Whether an unknown client cannot avoid a rule with other headers or another address."""
+    return rule == without_headers(rule) and not (rule.sources and all(map(names_clients, rule.sources)))
+
+
+def without_headers(rule: AuthorizationRule) -> AuthorizationRule:
+    """A rule with only the conditions that a client cannot meet by choosing its headers."""
+    conditions = tuple(condition for condition in rule.conditions if condition.key in _CONNECTION_KEYS)
+    return attrs.evolve(rule, conditions=conditions, pseudo_headers=())
 
 
 def names_clients(source: Source) -> bool:

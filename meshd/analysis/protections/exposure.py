@@ -24,8 +24,9 @@ from meshd.analysis.protections.effects import (
     Effect,
     Matching,
     admits_only_known,
-    names_clients,
+    judges_strangers,
     sample_request,
+    without_headers,
 )
 from meshd.analysis.protections.entrances import Entrance, entrance_of, http_entrances, is_incidental
 from meshd.analysis.protections.examples import match_examples
@@ -46,13 +47,10 @@ from meshd.protocol.snapshot.listener import HttpManager
 from meshd.protocol.snapshot.matches import MatchKind, RouteMatch, StringMatch
 from meshd.protocol.snapshot.names import VIRTUAL_INBOUND, parse_cluster_name
 from meshd.protocol.snapshot.root import Snapshot
-from meshd.protocol.snapshot.rules import AuthorizationRule
 from meshd.request.exchange import Exchange
 
 MAX_PATHS: Final = 100
 """The number of paths that are tried for one protection at one host."""
-_CONNECTION_KEYS: Final = ("source.principal", "source.namespace", "destination.port")
-"""The conditions that an anonymous client cannot choose, and that a sample request has."""
 
 
 def protected_endpoints(halves: Sequence[Snapshot]) -> dict[tuple[str, int], dict[str, str]]:
@@ -232,30 +230,20 @@ def _for_strangers(specification: FilterSpec) -> FilterSpec | None:
             return Authorization(_unavoidable(deny), allow and tuple(map(_with_headers_met, allow)))
         case ExternalAuthorization(policies=policies) if _unavoidable(policies):
             return attrs.evolve(specification, policies=_unavoidable(policies))
-        case Scoped(rule=rule) if _judges_strangers(rule) and admits_only_known(specification.filter):
+        case Scoped(rule=rule) if judges_strangers(rule) and admits_only_known(specification.filter):
             return specification
     return specification if admits_only_known(specification) else None
 
 
 def _unavoidable(policies: Iterable[AuthorizationPolicy]) -> tuple[AuthorizationPolicy, ...]:
     return tuple(
-        attrs.evolve(policy, rules=tuple(rule for rule in policy.rules if _judges_strangers(rule)))
+        attrs.evolve(policy, rules=tuple(rule for rule in policy.rules if judges_strangers(rule)))
         for policy in policies
     )
 
 
-def _judges_strangers(rule: AuthorizationRule) -> bool:
-    """Whether an unknown client cannot avoid a rule with other headers or another address."""
-    return rule == _without_headers(rule) and not (rule.sources and all(map(names_clients, rule.sources)))
-
-
 def _with_headers_met(policy: AuthorizationPolicy) -> AuthorizationPolicy:
-    return attrs.evolve(policy, rules=tuple(map(_without_headers, policy.rules)))
-
-
-def _without_headers(rule: AuthorizationRule) -> AuthorizationRule:
-    conditions = tuple(condition for condition in rule.conditions if condition.key in _CONNECTION_KEYS)
-    return attrs.evolve(rule, conditions=conditions, pseudo_headers=())
+    return attrs.evolve(policy, rules=tuple(map(without_headers, policy.rules)))
 
 
 def _anonymous_requests(open_rules: Sequence[Effect], port: int, path: str) -> Iterator[Exchange]:

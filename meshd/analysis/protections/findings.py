@@ -9,7 +9,6 @@ import attrs
 
 from meshd.analysis.analyzers.context import AnalyzerContext, finding_of
 from meshd.analysis.analyzers.meshd.protections import (
-    BYPASS_CODES,
     PROTECTS_NO_WORKLOAD,
     SELECTOR_CODES,
     without_explained,
@@ -26,7 +25,7 @@ from meshd.analysis.protections.selectors import SelectorCheck
 from meshd.config.compiler.policies.selection import protections_of
 from meshd.config.kinds.problems import Level, Problem
 from meshd.config.kinds.security import PeerAuthentication
-from meshd.config.model.findings import Finding
+from meshd.config.model.findings import BYPASS_CODES, Finding
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.model.resource import selector_labels

@@ -16,7 +16,13 @@ from typing import Final
 import attrs
 
 from meshd.analysis.protections.coverage import Coverage, Policy
-from meshd.analysis.protections.effects import ANY_LABEL, Effect, Matching, names_clients, sample_request
+from meshd.analysis.protections.effects import (
+    ANY_LABEL,
+    Effect,
+    Matching,
+    judges_strangers,
+    sample_request,
+)
 from meshd.analysis.protections.entrances import CompiledProxy, ServiceRoute, is_incidental
 from meshd.analysis.protections.examples import match_examples
 from meshd.config.documents.passwords import ProtectedService, includes_path
@@ -27,7 +33,6 @@ from meshd.net.address import is_loopback
 from meshd.policy.rewrites import compile_rewrite
 from meshd.protocol.snapshot.matches import MatchKind, RouteMatch, StringMatch
 from meshd.protocol.snapshot.matching import compile_string
-from meshd.protocol.snapshot.rules import AuthorizationRule
 from meshd.request.exchange import Exchange
 
 MAX_PAGES: Final = 100
@@ -157,16 +162,11 @@ def _is_in_scope(effects: Sequence[Effect], other: ServiceRoute) -> bool:
 def _needs_login(gateway: CompiledProxy, other: ServiceRoute, path: str) -> bool:
     logins = gateway.logins.get(other.entrance, ())
     for effect in logins:
-        if effect.matching is not Matching.ALLOW and _is_unavoidable(effect.rule) and _judges(effect, other, path):
+        if effect.matching is not Matching.ALLOW and judges_strangers(effect.rule) and _judges(effect, other, path):
             return True
     if not any(effect.matching is Matching.ALLOW for effect in logins):
         return False
     return not any(rule.matches_url_of_rule(_request(other, path)) for rule in other.entrance.open_effects)
-
-
-def _is_unavoidable(rule: AuthorizationRule) -> bool:
-    """Whether a rule applies to an unknown client, whatever its headers and its address are."""
-    return not (rule.conditions or rule.pseudo_headers or (rule.sources and all(map(names_clients, rule.sources))))
 
 
 def _route_pages(service_route: ServiceRoute) -> list[str]:

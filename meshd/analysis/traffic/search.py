@@ -135,10 +135,6 @@ class _Rules:
             # The paths without a match stay as they are.
             paths.append(StringMatch(MatchKind.REGEX, f".*(?:{pattern}).*", decoded=needs_pcre(pattern)))
         header_rules = [rule for each in filters if isinstance(each, HeaderPolicies) for rule in each.rules]
-        edits = [each.request for each in (*header_rules, *filters) if isinstance(each, HeaderRule | HeaderEdit)]
-        edits += (each.request_headers for each in routes)
-        forwards = (each.action for each in routes if isinstance(each.action, Forward))
-        edits += (target.request_headers for each in forwards for target in each.clusters)
         return cls(
             chain,
             routes,
@@ -147,8 +143,16 @@ class _Rules:
             tuple(dict.fromkeys(match for each in clauses for match in each.hosts)),
             any(isinstance(each, TokenRules | TokenRequirements) for each in filters),
             any(map(changes_requests, header_rules)),
-            frozenset(name.lower() for each in edits for name in _edited_names(each)),
+            _edited_headers(routes, (*header_rules, *filters)),
         )
+
+
+def _edited_headers(routes: Sequence[Route], rules: Iterable[object]) -> frozenset[str]:
+    edits = [each.request for each in rules if isinstance(each, HeaderRule | HeaderEdit)]
+    edits += (each.request_headers for each in routes)
+    forwards = (each.action for each in routes if isinstance(each.action, Forward))
+    edits += (target.request_headers for each in forwards for target in each.clusters)
+    return frozenset(name.lower() for each in edits for name in _edited_names(each))
 
 
 def _edited_names(edit: HeaderOperations) -> Iterator[str]:

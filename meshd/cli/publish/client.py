@@ -10,7 +10,6 @@ from pathlib import Path
 import attrs
 import typer
 
-from meshd.analysis.analyzers.meshd.protections import BYPASS_CODES
 from meshd.analysis.sites.listing import COLUMNS, listen_ports_of, other_routes, site_rows
 from meshd.certs.acme.records import WAITING
 from meshd.certs.local.names import is_own_machine
@@ -35,6 +34,7 @@ from meshd.config.documents.publish import (
     resources_text,
     site_url,
 )
+from meshd.config.model.findings import BYPASS_CODES
 from meshd.config.model.hosts import GATEWAY_NAMESPACE, service_host
 from meshd.errors import ConfigError, MeshdError
 from meshd.htpasswd import entry_problem

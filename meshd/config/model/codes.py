@@ -249,7 +249,7 @@ CONFIG_CODES: Final = (
         "NotAnalyzedYet",
         Level.INFO,
         "The control plane has not analyzed the latest changes, so other findings may be missing or out of date. "
-        "It is a warning if a command timed out waiting for the analysis.",
+        "It is a warning if the analysis has failed, or a command timed out waiting for it.",
         "Run the command again.",
     ),
     Code(

@@ -29,6 +29,11 @@ SERVICE_GONE = "MD0092"
 KEPT_WITHOUT_FILE = "MD0275"
 HELD_BACK = "MD0320"
 COPIES_KEPT = "MD0335"
+REWRITE_BYPASS = "MD0215"
+PROTOCOL_BYPASS = "MD0261"
+OTHER_BYPASS = "MD0262"
+BYPASS_CODES = (REWRITE_BYPASS, PROTOCOL_BYPASS, OTHER_BYPASS)
+"""With these, meshd knows a request that reaches what a policy protects without passing it."""
 
 _ORDER = {Level.ERROR: 0, Level.WARNING: 1, Level.INFO: 2}
 

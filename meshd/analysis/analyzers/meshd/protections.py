@@ -12,7 +12,7 @@ from meshd.analysis.analyzers.meshd.authz import AUTHORIZER_NOT_CALLED, SERVICE_
 from meshd.analysis.analyzers.meshd.policies import OVERRIDDEN, ROOT_SELECTOR, SELECTS_NOTHING
 from meshd.config.kinds.problems import Level
 from meshd.config.model.codes import Code
-from meshd.config.model.findings import NOT_ANALYZED, Finding
+from meshd.config.model.findings import NOT_ANALYZED, OTHER_BYPASS, PROTOCOL_BYPASS, REWRITE_BYPASS, Finding
 
 PROTECTS_NO_WORKLOAD: Final = Code(
     "MD0068",
@@ -23,7 +23,7 @@ PROTECTS_NO_WORKLOAD: Final = Code(
     "Correct its namespace or its selector. For the whole mesh, put it into the root namespace without a selector.",
 )
 REWRITE_BYPASSES: Final = Code(
-    "MD0215",
+    REWRITE_BYPASS,
     "RewriteBypassesProtection",
     Level.WARNING,
     "Because of a rewrite, a protected page also has a path that the policy does not cover. In a running mesh, "
@@ -45,7 +45,7 @@ COVERS_NO_TRAFFIC: Final = Code(
     "Correct the hosts, ports or callers of its scope. `meshd describe` shows the hosts and ports of a workload.",
 )
 NEEDS_HTTP: Final = Code(
-    "MD0261",
+    PROTOCOL_BYPASS,
     "ProtectionNeedsHttp",
     Level.WARNING,
     "A security policy checks only HTTP requests, but its workload or host is reached with TCP, TLS or TLS passthrough. "
@@ -53,7 +53,7 @@ NEEDS_HTTP: Final = Code(
     "Declare the port as HTTP, terminate TLS at the gateway, or restrict the callers with an AuthorizationPolicy.",
 )
 UNPROTECTED_WAY: Final = Code(
-    "MD0262",
+    OTHER_BYPASS,
     "UnprotectedWay",
     Level.WARNING,
     "A security policy is in force, but another host name, route, gateway, workload or port serves the same requests "
@@ -96,8 +96,6 @@ PROTECTION_CODES: Final = (
 )
 SELECTOR_CODES: Final = (NO_WORKLOADS.code, SELECTS_NOTHING.code)
 """The analyzers' codes for the same problem as ``PROTECTS_NO_WORKLOAD``."""
-BYPASS_CODES: Final = (REWRITE_BYPASSES.code, NEEDS_HTTP.code, UNPROTECTED_WAY.code)
-"""With these, meshd knows a request that reaches what a policy protects without passing it."""
 FAILED_ANALYSIS: Final = Finding(
     NOT_ANALYZED,
     Level.WARNING,
