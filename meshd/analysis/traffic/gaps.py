@@ -18,13 +18,15 @@ from meshd.analysis.traffic.comparison import compare
 from meshd.analysis.traffic.fields import walk_objects
 from meshd.analysis.traffic.names import short_service
 from meshd.analysis.traffic.values import ANY_TEXT
-from meshd.config.kinds.networking.virtual_service import HTTPMatchRequest
+from meshd.config.kinds.gateway_api.routes import HTTPRoute
+from meshd.config.kinds.networking.virtual_service import HTTPMatchRequest, VirtualService
 from meshd.config.kinds.security import Operation, Source
 from meshd.config.model.discovery.services import Service
 from meshd.config.model.hosts import MESH
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.model.routing.rules import gateways_of
+from meshd.config.yaml.document import Document
 from meshd.protocol.messages.calls import ANY_PATH, CallKind, RecordedCalls
 from meshd.unknown import Unknown
 
@@ -75,6 +77,30 @@ class GapSearch:
         gateways = (each for each in self.before.proxies if each.kind == "gateway" and not has_gateway_calls)
         if name := self.endangered(hosts, gateways):
             yield Unknown(f"the change may refuse calls to {name}, and none are recorded", NO_CALLS_HINT)
+
+    def without_own_responses(self) -> Iterator[Unknown]:
+        """The reason if a rule ends with which the sidecars of callers serve requests. No record has these requests."""
+        rules = {id(each): found for each in self.changed.resources if (found := _responding_rules(each))}
+        if not rules:
+            return
+        new = [rule for each in self.after.documents for rule in rules.get(id(each), ())]
+        for document in self.before.documents:
+            if any(rule not in new for rule in rules.get(id(document), ())):
+                yield Unknown(
+                    f"{document.key} changes a redirect or a direct response of sidecars, which do not report these",
+                    "look for such requests with `meshd tap --mesh --since 1h`",
+                )
+
+
+def _responding_rules(document: Document) -> list[object]:
+    """The rules with which a sidecar responds itself, and without an error."""
+    resource = document.resource
+    if isinstance(resource, VirtualService) and MESH in (resource.gateways or (MESH,)):
+        served = (rule for rule in resource.http if rule.directResponse is None or rule.directResponse.status < 400)
+        return [rule for rule in served if rule.redirect or rule.directResponse]
+    if isinstance(resource, HTTPRoute) and any(parent.kind == "Service" for parent in resource.parentRefs):
+        return [rule for rule in resource.rules if any(each.requestRedirect for each in rule.filters)]
+    return []
 
 
 def _gateway_name(proxy: ProxyAttributes) -> str:

@@ -96,7 +96,7 @@ def _compare_traffic(
     comparison = compare(search.before, search.after, calls, search.is_expired)
     unknown = list(comparison.unknown)
     if search.changed.names and not (comparison.failing or comparison.left_out):
-        unknown += _unreported(search, missing)
+        unknown += (*_unreported(search, missing), *search.without_own_responses())
         is_short = not request.seconds or now - comparison.since < MIN_COVERAGE * request.seconds
         if not calls:
             unknown.append(Unknown("there are no recorded calls in this time", NO_CALLS_HINT))

@@ -82,6 +82,23 @@ def test_a_gap_in_the_record_matters_only_if_the_change_may_refuse_its_calls(tex
     assert json.loads(found.data)["unknown"] == [attrs.asdict(each) for each in found.unknown]
 
 
+@pytest.mark.parametrize(
+    ("old", "new", "is_unknown"),
+    [
+        ("redirect: {uri: /a}", "redirect: {uri: /b}", True),
+        ("directResponse: {status: 200}", "route: [{destination: {host: reviews}}]", True),
+        ("directResponse: {status: 403}", "route: [{destination: {host: reviews}}]", False),
+        ("redirect: {uri: /a}", "redirect: {uri: /a}", False),
+    ],
+)
+def test_the_record_lacks_the_responses_of_a_callers_sidecar(old, new, is_unknown) -> None:
+    rules = "[{match: [{uri: {exact: /old}}], %s}, {%s route: [{destination: {host: reviews}}]}]"
+    request = TrafficRequest(3600, (SentText("new.yaml", routes(rules % (new, "timeout: 5s,"))),))
+    config = configuration(SERVICES + routes(rules % (old, "")))
+    found = read(TrafficResponse, evaluate(CALLS, (), request, config, clock=lambda: 10.0))
+    assert ["changes a redirect" in each.missing for each in found.unknown] == [True] * is_unknown
+
+
 def test_a_proposal() -> None:
     assert [line for line in answered(TrafficRequest()).text.splitlines() if "name:" in line] == [
         "metadata: {name: reviews, namespace: default}",
