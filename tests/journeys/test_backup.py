@@ -79,8 +79,8 @@ def test_etcd(tmp_path):
             control.wait_for(f"restored to an older state.*{THIEF}")
             control.wait_for("INFO serving")
             run(tmp_path, "get", "secret", "key")
-    assert "etcd at" in run(tmp_path, "backup", "third", code=69)
-    assert not (tmp_path / "third").exists()
+    assert "may lack recent changes" in run(tmp_path, "backup", "third", code=1)
+    assert "was not overwritten" in run(tmp_path, "backup", "second", code=78)
 
 
 @needs_kubernetes

@@ -93,8 +93,13 @@ class WatchedExchanges(dict):
         super().__setitem__(exchange, _question(exchange) if is_watched else None)
 
     def __delitem__(self, exchange):
-        if question := self.pop(exchange):
+        if (question := self.pop(exchange)) and not _is_forwarded_from_new_location(exchange):
             WATCHED[question, _result(exchange)] = None
+
+
+def _is_forwarded_from_new_location(exchange: ProxyExchange) -> bool:
+    """With ingress-nginx, an earlier response may have chosen that location. A build need not have the feature."""
+    return exchange.attempts > 0 and any(kind.__name__ == "NginxRequest" for kind in exchange._states or ())
 
 
 def _is_describable(exchange: ProxyExchange) -> bool:

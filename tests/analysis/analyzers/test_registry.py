@@ -10,7 +10,7 @@ import pytest
 from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext
 from meshd.analysis.analyzers.registry import ALL_ANALYZERS, CODES, MODULES, run
 from meshd.config.kinds.problems import IRRELEVANT_KIND, KIND_NOT_SUPPORTED, LARGE_TABLE, NO_OBJECT, SYNTAX_ERROR
-from meshd.config.model import codes
+from meshd.config.model import codes, findings
 from meshd.config.model.findings import Finding
 from tests.support.builders.analyzers import ISTIO_ANALYZERS
 from tests.support.builders.corpus import expectations
@@ -36,7 +36,7 @@ def test_names_are_unique() -> None:
 @pytest.mark.slow
 def test_every_code_is_defined_once_and_registered() -> None:
     defined = [
-        node.args[0].value
+        getattr(findings, node.args[0].id) if isinstance(node.args[0], ast.Name) else node.args[0].value
         for path in (*sources_of("analysis/analyzers"), Path(codes.__file__))
         for node in ast.walk(ast.parse(path.read_text()))
         if isinstance(node, ast.Call) and getattr(node.func, "id", "") == "Code"

@@ -420,4 +420,8 @@ def test_published_sites_stay_on_the_laptop(tmp_path):
     (server / "store/namespace=shop").symlink_to(tmp_path / "mesh")
     (tmp_path / "mesh/deny.yaml").write_text(DENY)
     code, text = finished(server, "analyze", "store")
+    assert (code, "protects nothing in namespace=shop" in text) == (1, True), text
+    (password,) = (tmp_path / "mesh").rglob("Password-*.yaml")
+    password.write_text(password.read_text().replace("annotations:\n", 'annotations:\n    meshd.dev/local: "true"\n'))
+    code, text = finished(server, "analyze", "store")
     assert (code, "in 1 document of 5 files" in text) == (0, True), text

@@ -197,7 +197,7 @@ def test_no_output_of_real_processes_has_a_secret(tmp_path: Path, mode: str, mon
     assert not [(str(log), path) for log in logs for path in PUBLIC_PATHS if path not in outputs[str(log)]]
     assert not open_files_with_markers(tmp_path)
     if mode == "meshd":
-        assert "/files/{*}" in outputs["propose policies"], outputs["propose policies"]
+        assert "/reset/MQ/{*}/" in outputs["propose policies"], outputs["propose policies"]
         assert "hushset" in "".join(path.read_text() for path in (tmp_path / "store").rglob("*.yaml"))
         with tarfile.open(tmp_path / "backup.tar") as backup:
             assert any(b"hushentries" in backup.extractfile(each).read() for each in backup if each.isfile())

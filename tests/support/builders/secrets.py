@@ -59,7 +59,7 @@ PUBLIC_PATHS = (
     "/shop/commit/3f9a1c7e5b2d8f4a6c0e3f9a1c7e5b2d8f4a6c0e",
     "/shop.v1.CheckoutService/ListOAuth2ClientsByUser",
     "/map;lat=48;lon=11",
-    "/wiki/Grzegorz_Brzeczyszczykiewicz",
+    "/wiki/Szczebrzeszyn_Bydgoszcz",
     "/userProfile-123e4567-e89b-12d3-a456-426614174000/123E4567-E89B-12D3-A456-426614174000",
 )
 """They look a little like secrets, and must stay searchable."""

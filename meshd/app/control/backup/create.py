@@ -102,12 +102,12 @@ async def _add_state(backup: Backup, location: Location, directory: Path, deps: 
     source, missing = open_state(location, directory, deps), {}
     try:
         state, mesh, problems = await source.read()
-    except ServiceError as error:
+    except ServiceError:
         if (mark := read_mark(directory)) is None:
             raise
         state, _, problems = await DirectoryState(directory, location).read()
         mesh = mark.mesh
-        missing["state"] = f"{error}, so the state is the copy in {directory}, which may lack recent changes"
+        missing["state"] = f"the state is only the copy in {directory}, and may lack recent changes in {source.place}"
     if not state:
         raise ConfigError(f"there is no state in {source.place}: use the same flags as the control plane")
     missing |= {f"state/{name}": problem for name, problem in problems.items()}
