@@ -129,10 +129,6 @@ def compile_config(
     )
 
 
-def _has_intercepts(snapshot: Snapshot) -> bool:
-    return snapshot.process is not None and bool(snapshot.process.intercepts)
-
-
 def _compile_intercepts(snapshot: Snapshot) -> Intercepts | None:
     if snapshot.process is None or not snapshot.process.intercepts:
         return None
@@ -225,7 +221,6 @@ def compile_snapshot_observers(
         record,
         deps.backlog,
         None if services is None else OnDemandPeers(services.cluster),
-        has_intercepts=_has_intercepts(snapshot),
     )
     observers = (*OBSERVERS, *_route_observers(router, services), *_mixer_observers(snapshot), *deps.observers)
     return compile_observers(observers, context)

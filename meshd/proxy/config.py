@@ -41,10 +41,13 @@ from meshd.proxy.reasons import missing_destination_reason
 from meshd.proxy.upstream.cluster import Upstream
 from meshd.request.exchange import (
     AnyConnectionFilter,
+    Exchange,
+    Marked,
     Next,
 )
 from meshd.request.filter_state import FilterStateClaim
 from meshd.telemetry.metrics.istio import MessageMetrics, TcpMetrics
+from meshd.telemetry.metrics.prometheus import Registry
 from meshd.telemetry.observers import Observers
 
 if TYPE_CHECKING:
@@ -172,9 +175,13 @@ class CompiledSnapshot:
     """The upstreams by cluster name. Empty in a configuration that is only prepared: see ``with_upstreams``."""
     load_upstream: Callable[[str], Upstream | None] = lambda _name: None
     """Creates the upstream of an on-demand cluster."""
+    copy_upstream: Callable[[Upstream], Upstream] = lambda upstream: upstream
+    """``Upstreams.developer_copy``."""
+    is_for_developers: bool = False
 
     # Caches for expensive results that few requests need.
     _names: Names | None = attrs.field(default=None, init=False)
+    _developer_config: CompiledSnapshot | None = attrs.field(default=None, init=False)
     _by_address: Mapping[tuple[str, int], Listener] | None = attrs.field(default=None, init=False)
     _wrong_port_reasons: dict[Address, str] = attrs.field(factory=dict, init=False)
 
@@ -189,10 +196,38 @@ class CompiledSnapshot:
             return attrs.evolve(self, upstreams=upstreams)
         return attrs.evolve(self, upstreams=upstreams, load_upstream=load_upstream)
 
+    def for_developers(self, exchange: Exchange) -> CompiledSnapshot:
+        """Mark an exchange as a developer's, and return the configuration that it must use from now on.
+
+        Code under development says nothing about the real services. So this configuration has the same routes,
+        policies and logs, but nothing that judges: its metrics are not shown, and its upstreams are separate.
+        """
+        exchange.set_state(Marked())
+        if self.is_for_developers:
+            return self
+        if self._developer_config is None:
+            hidden = Registry()
+            telemetry = self.snapshot.telemetry
+            self._developer_config = attrs.evolve(
+                self,
+                is_for_developers=True,
+                observers=self.observers.for_developers or self.observers,
+                tcp_metrics=TcpMetrics(hidden, telemetry, self.snapshot.clusters, self.snapshot.endpoints),
+                message_metrics=MessageMetrics(hidden, telemetry, self.snapshot.clusters),
+                upstreams={},
+                load_upstream=self._developer_upstream,
+            )
+        return self._developer_config
+
+    def _developer_upstream(self, cluster: str) -> Upstream | None:
+        upstream = self.upstream(cluster)
+        return None if upstream is None else self.copy_upstream(upstream)
+
     def change_version(self, snapshot: Snapshot) -> None:
         """Continue with a snapshot that differs only in secrets, or in services that are not in use."""
         self.snapshot = snapshot
         self.recorded.version = snapshot.version
+        self._developer_config = None
         self._names = None
         self._wrong_port_reasons = {}
 

@@ -221,6 +221,7 @@ class Engine:
         if prepared.services is not None and self._sweep_timer is None:
             self._sweep_timer = self.deps.timers.after(SWEEP_INTERVAL, self._sweep)
         config = prepared.config.with_upstreams(self._upstreams.by_name, self.upstream)
+        config.copy_upstream = self._upstreams.developer_copy
         self._context.activate(config)
         self._acceptors.end_outdated_connections()
         self._check_certificates(config)

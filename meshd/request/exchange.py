@@ -72,6 +72,8 @@ class ConnectionInfo:
     """For the connection inside a tunnel: the name in the client's CONNECT; "" if it named an address."""
     is_remote: bool = False
     """Whether the client is on another machine, also if a proxy of this machine has forwarded its TCP connection."""
+    is_intercept: bool = False
+    """Whether the peer has the certificate of a ``meshd intercept``."""
     logged: bytes = b""
     """``local peer server-name`` for log lines, rendered once for each connection. Not an argument."""
 
@@ -140,7 +142,7 @@ class RemovedHeaders:
 
 
 class Marked:
-    """The state of a request with the mark of an intercept. Its result says nothing about the real services."""
+    """The state of a developer's exchange: see ``CompiledSnapshot.for_developers``."""
 
 
 def is_probe(exchange: Exchange) -> bool:

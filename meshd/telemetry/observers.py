@@ -62,6 +62,10 @@ class Backlog:
         self._full = trio.Event()
         self._wait_scope = trio.CancelScope()
 
+    def judged(self) -> Iterator[Exchange]:
+        """The running exchanges that say something about a service, which those of developers do not."""
+        return (exchange for exchange in self.running if exchange.get_state(Marked) is None)
+
     def collector(self, read: ReadBatch) -> Callable[[Exchange, float], None]:
         """A function that stores the exchanges of one configuration.
 
@@ -160,7 +164,6 @@ class ObserverContext:
     """Stores exchanges until they are processed in batches. None: they are processed immediately."""
     packed: OnDemandPeers | None = None
     """Finds the other clusters, if the snapshot has packs."""
-    has_intercepts: bool = False
 
 
 @attrs.frozen
@@ -173,8 +176,8 @@ class Observer:
     """Creates the observer for a snapshot. None when the snapshot does not need it. May raise ``ConfigError``."""
     connections: bool = True
     """Whether it also processes TCP connections."""
-    judges: bool = False
-    """Whether Rollouts, incidents or alerts depend on it. Its reader then gets no requests of intercepts."""
+    is_log: bool = False
+    """Whether it keeps a record of each exchange, and judges no service. Only these get the exchanges of developers."""
 
 
 # The observers of a snapshot.
@@ -188,6 +191,8 @@ class Observers:
     connection: Observe
     running: dict[Exchange, None]
     """See ``Backlog.running``."""
+    for_developers: Observers | None = None
+    """Those with ``is_log``."""
 
 
 def compile_observers(observers: Iterable[Observer], context: ObserverContext) -> Observers:
@@ -201,28 +206,22 @@ def compile_observers(observers: Iterable[Observer], context: ObserverContext) -
         ConfigError: an observer cannot be created with the settings of the snapshot.
     """
     created = [(each, observe) for each in observers if (observe := each.make(context)) is not None]
-    if context.has_intercepts:
-        created = [(each, _without_marked(observe) if each.judges else observe) for each, observe in created]
     names = {observe: each.name for each, observe in created}
 
     def failed(observe: Observe | Reader, error: Exception) -> None:
         report_bug(error, Owner.JOB, f"observer {names[observe]}")
 
-    return Observers(
-        _combine([observe for _, observe in created], context.backlog, failed),
-        _combine([observe for each, observe in created if each.connections], context.backlog, failed),
-        {} if context.backlog is None else context.backlog.running,
-    )
+    running = {} if context.backlog is None else context.backlog.running
 
+    def combine(chosen: Sequence[tuple[Observer, Observe | Reader]]) -> Observers:
+        return Observers(
+            _combine([observe for _, observe in chosen], context.backlog, failed),
+            _combine([observe for each, observe in chosen if each.connections], context.backlog, failed),
+            running,
+        )
 
-def _without_marked(reader: Observe | Reader) -> Reader:
-    assert isinstance(reader, Reader)
-    return Reader(lambda exchanges, now: reader.read(unmarked(exchanges), now))
-
-
-def unmarked(exchanges: Iterable[Exchange]) -> Iterator[Exchange]:
-    """The exchanges that have no mark of an intercept."""
-    return (exchange for exchange in exchanges if exchange.get_state(Marked) is None)
+    logs = [(each, observe) for each, observe in created if each.is_log]
+    return attrs.evolve(combine(created), for_developers=combine(logs))
 
 
 def _combine(

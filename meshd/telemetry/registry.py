@@ -47,8 +47,8 @@ def log_exchanges(context: ObserverContext) -> Observe | Reader | None:
 
 
 OBSERVERS: tuple[Observer, ...] = (
-    Observer("istio-metrics", count_requests, connections=False, judges=True),
-    Observer("access-log", log_exchanges),
-    Observer("traces", make_trace_observer, connections=False),
-    Observer("recorder", lambda context: context.record),
+    Observer("istio-metrics", count_requests, connections=False),
+    Observer("access-log", log_exchanges, is_log=True),
+    Observer("traces", make_trace_observer, connections=False, is_log=True),
+    Observer("recorder", lambda context: context.record, is_log=True),
 )

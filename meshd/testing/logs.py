@@ -111,7 +111,7 @@ class Records:
     @property
     def observer(self) -> Observer:
         """Adds the proxy's requests to these records, which remain when its configuration changes."""
-        return Observer("records", lambda _context: self.observe)
+        return Observer("records", lambda _context: self.observe, is_log=True)
 
     def expect(self, client: Address) -> PendingRecord:
         """Expect a record for the next request from this client address."""

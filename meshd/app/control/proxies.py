@@ -139,7 +139,7 @@ def _open_rotation(startup: Startup, state: OpenState, ca: Ca, nodes: Nodes) -> 
 
 def _disconnect_banned(authority: Authority, nodes: Nodes) -> None:
     """Remove banned nodes from the registered ones, so that callers do not get their endpoints."""
-    serials = dict.fromkeys(nodes.silent.endpoints, "") | {node.key: node.serial for node in nodes}
+    serials = dict.fromkeys(nodes.silent.endpoints, "") | {node.key: node.serial for node in nodes.registered}
     for key, serial in serials.items():
         try:
             authority.bans.check(key.spiffe_id, node=key.name, serial=serial)

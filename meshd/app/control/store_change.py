@@ -129,7 +129,7 @@ class ChangedStore:
         A proxy of this machine that does not return has stopped. One of another machine may only be cut off.
         One that has begun without a configuration belongs to the new store, and uses its saved one only for this wait.
         """
-        for node in self._nodes.members():
+        for node in self._nodes:
             if node.status is not None and not node.status.applied:
                 self._started_later.add(node.key)
             if node.key in self._started_later:

@@ -28,7 +28,7 @@ class OnDemandCallCounter:
     @property
     def observer(self) -> Observer:
         """The observer for the engine, see ``EngineDependencies``."""
-        return Observer("call-kinds", self._observe, judges=True)
+        return Observer("call-kinds", self._observe)
 
     def want(self, names: ComparedNames | None) -> None:
         """Begin to count. ``names``: what to record of requests; None to end."""

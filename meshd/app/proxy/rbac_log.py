@@ -48,4 +48,4 @@ def _decision_lines(exchange: Exchange) -> Iterator[str]:
         yield "enforced allowed"
 
 
-RBAC_LOG = Observer("rbac-log", lambda _context: Reader(_log_decisions))
+RBAC_LOG = Observer("rbac-log", lambda _context: Reader(_log_decisions), is_log=True)

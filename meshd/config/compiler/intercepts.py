@@ -44,7 +44,8 @@ def with_intercepts(half: SnapshotHalf, view: ProxyView, own_labels: Iterable[tu
     clusters: list[Cluster] = []
     groups: list[EndpointGroup] = []
     for lease in () if scope.envoy else view.mesh.intercepts:
-        if not (view.is_gateway or lease.namespace == scope.namespace) or lease.host == scope.address:
+        # A mark passes through the services of all namespaces. A developer learns only of the intercepts in their own.
+        if lease.host == scope.address or (scope.intercept and lease.namespace != scope.namespace):
             continue
         intercept = Intercept(lease.namespace, lease.operator, lease.digest)
         diverted = _diverted_clusters(lease, view) if may_divert else ()
@@ -64,7 +65,7 @@ def with_intercepts(half: SnapshotHalf, view: ProxyView, own_labels: Iterable[tu
 
 
 def _diverted_clusters(lease: InterceptLease, view: ProxyView) -> tuple[str, ...]:
-    if view.is_gateway or view.scope.intercept:
+    if view.is_gateway or view.scope.intercept or view.scope.namespace != lease.namespace:
         return ()
     host = service_host(lease.service, lease.namespace)
     targets = (each for each in view.targets if each.service.host == host)

@@ -42,6 +42,7 @@ from meshd.control.audit import AuditWriteError
 from meshd.control.ca.acceptance import certificate_refusal
 from meshd.control.graph.api import ServiceGraphApi
 from meshd.control.health.api import HealthApi
+from meshd.control.intercepts.api import without_intercepts
 from meshd.control.peers.messages import EXCHANGE_PATH
 from meshd.control.quotas.api import QuotaLeaseApi
 from meshd.control.registry.status import NodeKey
@@ -154,7 +155,7 @@ class ControlApi:
             **RecordedRequestSearch(context, polling).routes,
             **self.request_watch.routes,
             **self.pages.routes,
-            **self.graph.routes,
+            **without_intercepts(self.graph.routes),
             **self._routes_of_calls(),
             **context.routes,
             **context.agents.routes,
@@ -175,7 +176,11 @@ class ControlApi:
             return await calls.answer(request.body)
 
         relay = self.mesh.exchange.relay_calls if self.mesh else None
-        return {**calls.routes(self.polling, relay), (b"GET", "/v1/calls"): show, (b"POST", "/v1/traffic"): evaluate}
+        return {
+            **without_intercepts(calls.routes(self.polling, relay)),
+            (b"GET", "/v1/calls"): show,
+            (b"POST", "/v1/traffic"): evaluate,
+        }
 
     async def for_mesh(self, request: Request, local_handler: Handler) -> Response:
         """Respond with a handler, and add what the other control planes know."""

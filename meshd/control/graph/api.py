@@ -41,7 +41,7 @@ from meshd.control.graph.figures import (
 from meshd.control.graph.routes import RouteTable, route_table, undelivered_requests
 from meshd.control.peers.messages import GraphReport
 from meshd.control.registry.proxies import Nodes
-from meshd.control.registry.status import Node, workload_of
+from meshd.control.registry.status import workload_of
 from meshd.errors import ConfigError
 from meshd.protocol.messages.graph import Signals
 from meshd.protocol.messages.operator import GraphEdge, GraphNode, GraphResponse
@@ -171,7 +171,7 @@ class ServiceGraphApi:
             ConfigError: the query is invalid.
         """
         graph_query, now = GraphQuery.read(query), self._wall_clock()
-        keys = [node.key for node in self._members()]
+        keys = [node.key for node in self._nodes.local_and_remote]
         window = self._activity.window(graph_query.seconds)
         nodes = self._registered()
         connected = self._connected()
@@ -282,10 +282,6 @@ class ServiceGraphApi:
         total = request_counters([measure(edge, window) for edge in edges if service_of(edge.target) == target])
         return route_table(self._calls.route_reports.within(target, window), undelivered, window.seconds, total)
 
-    def _members(self) -> list[Node]:
-        """An intercept is on the map only while it makes calls."""
-        return [node for node in self._nodes.local_and_remote if not node.workload.is_intercept]
-
     def _connected(self) -> set[str]:
         """Return the IDs of the workloads that have a connected proxy."""
         connected_elsewhere = (self._nodes.remote[key] for key in self._nodes.remote_connected)
@@ -293,7 +289,8 @@ class ServiceGraphApi:
 
     def _registered(self) -> dict[str, GraphNode]:
         """Return the workloads of all proxies by ID, including those without calls and those of silent proxies."""
-        nodes = {node.id: node for node in (*self._nodes.silent.workloads, *map(workload_of, self._members()))}
+        running = map(workload_of, self._nodes.local_and_remote)
+        nodes = {node.id: node for node in (*self._nodes.silent.workloads, *running)}
         for name, node in nodes.items():
             reported = self._reports.nodes.get(name)
             if reported is not None and reported.service:

@@ -155,8 +155,6 @@ class Inventory:
         key = report.key
         assert isinstance(key, NodeKey)
         node = self._nodes.get_recent(key) or self._nodes.remote.get(key)
-        if node is not None and node.workload.is_intercept:
-            return
         if node is not None and key not in self._reporters and len(self._reporters) < MAX_REPORTERS:
             self._reporters[key] = _Reporter(node)
         reporter = self._reporters.get(key)
@@ -263,8 +261,6 @@ class Inventory:
             return StartHistory() if reporter is None else reporter.history
 
         for node in nodes.local_and_remote:
-            if node.workload.is_intercept:
-                continue
             is_connected = node.key in nodes.remote_connected or not absence_reason(node, trio_time, nodes.limits.ttl)
             is_starting = trio_time < node.start_deadline
             workload = tunnels.with_route(node.workload)

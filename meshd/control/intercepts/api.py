@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Final, NoReturn
 
 import attrs
@@ -27,6 +28,7 @@ from meshd.control.api.requests import (
     Refusal,
     Request,
     Response,
+    Routes,
     ServiceAccount,
     uncached_response,
 )
@@ -42,7 +44,13 @@ from meshd.control.registry.proxies import DEBOUNCE_DELAY, Nodes
 from meshd.control.registry.status import Node, NodeKey
 from meshd.net.shares import is_share_used
 from meshd.protocol.messages.health import INTERCEPTS, OK, RESTART_PERIOD, WARNING, Line
-from meshd.protocol.messages.intercepts import MAX_INTERCEPTS, InterceptName, InterceptPlan, InterceptRequest
+from meshd.protocol.messages.intercepts import (
+    MAX_INTERCEPTS,
+    InterceptName,
+    InterceptPlan,
+    InterceptRequest,
+    is_intercept,
+)
 from meshd.protocol.messages.proxy import CertificateRequest, RegisteredWorkload, Registration, read, write
 
 _OWN_FIELDS: Final = (
@@ -176,12 +184,9 @@ class Intercepts:
             await changed.wait()
             await trio.sleep(DEBOUNCE_DELAY)
 
-    def _laptops(self) -> list[Node]:
-        return [node for node in self.nodes.local_and_remote if node.workload.is_intercept]
-
     def _note_closed_tunnels(self) -> None:
         tunnels, now = self.nodes.tunnels(), trio.current_time()
-        closed = (node.key for node in self._laptops() if not tunnels.is_open(node.workload))
+        closed = (node.key for node in self.nodes.intercepts if not tunnels.is_open(node.workload))
         self._closed_since = {key: self._closed_since.get(key, now) for key in closed}
 
     def _record_end(self, key: NodeKey, reason: str) -> None:
@@ -239,7 +244,9 @@ class Intercepts:
     def check(self) -> Iterator[Line]:
         """Yield a line for each intercept of the mesh."""
         self._note_closed_tunnels()
-        yield from map(self._line, sorted(self._laptops(), key=lambda node: (node.workload.namespace, node.key.name)))
+        yield from map(
+            self._line, sorted(self.nodes.intercepts, key=lambda node: (node.workload.namespace, node.key.name))
+        )
 
     def _line(self, node: Node) -> Line:
         lease = InterceptLease.of(node.workload)
@@ -254,6 +261,15 @@ class Intercepts:
             return Line(INTERCEPTS, OK, f"{text}, but its tunnel is not open yet")
         hint = "check that the developer's machine reaches the --tunnels port of a running gateway"
         return Line(INTERCEPTS, WARNING, f"{text}, but its tunnel is closed, so the real service gets them", hint=hint)
+
+
+def without_intercepts(reports: Routes) -> Routes:
+    """The same handlers for the traffic reports of proxies, but they discard those of a developer's sidecar."""
+
+    async def receive(handler: Handler, request: Request) -> Response:
+        return Response(204, headers=()) if is_intercept(request.caller.node) else await handler(request)
+
+    return {route: partial(receive, handler) for route, handler in reports.items()}
 
 
 def _check_port(service: Service, number: int) -> None:

@@ -156,7 +156,7 @@ class PeerExchange:
         self._next_write = started + ENCODE_PAUSE_FACTOR * (trio.current_time() - started)
 
     def _list_local_proxies(self, now: float) -> Iterator[PeerProxy]:
-        for node in self.nodes:
+        for node in self.nodes.registered:
             # A registration from the last start belongs to no control plane until its proxy returns.
             if node.last_seen:
                 is_connected = not absence_reason(node, now, self.nodes.limits.ttl)

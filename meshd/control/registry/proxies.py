@@ -174,7 +174,7 @@ class Nodes:
     def duplicates(self) -> tuple[Node, ...]:
         """Proxies whose name another proxy on a second machine also uses."""
         since = trio.current_time() - self.limits.ttl
-        return tuple(node for node in self._nodes.values() if node.duplicate_at > since)
+        return tuple(node for node in self if node.duplicate_at > since)
 
     @property
     def workloads(self) -> tuple[Workload, ...]:
@@ -203,8 +203,21 @@ class Nodes:
 
     @property
     def local_and_remote(self) -> tuple[Node, ...]:
-        """The proxies of this control plane and of the others."""
-        return (*self._nodes.values(), *self._only_remote())
+        """The proxies of this control plane and of the others, without ``intercepts``."""
+        return (*self, *self._remote_members())
+
+    @property
+    def intercepts(self) -> tuple[Node, ...]:
+        """The sidecars of developers, also at the other control planes."""
+        return tuple(node for node in chain(self._nodes.values(), self._only_remote()) if node.workload.is_intercept)
+
+    @property
+    def registered(self) -> tuple[Node, ...]:
+        """All registrations at this control plane, also those of intercepts."""
+        return tuple(self._nodes.values())
+
+    def _remote_members(self) -> Iterator[Node]:
+        return (node for node in self._only_remote() if not node.workload.is_intercept)
 
     def recently_gone(self) -> list[ProxyAttributes]:
         """The proxies that have left and may only be restarting, unless an equal one still runs."""
@@ -215,6 +228,8 @@ class Nodes:
         return [scope for scope in gone if (scope.namespace, scope.labels) not in running]
 
     def _note_gone(self, node: Node) -> None:
+        if node.workload.is_intercept:
+            return
         now = trio.current_time()
         self._gone.pop(node.key, None)
         self._gone[node.key] = now, node.scope
@@ -361,7 +376,7 @@ class Nodes:
 
     def stranded(self) -> list[Node]:
         """The proxies of other control planes that are connected to none."""
-        return [node for node in self._only_remote() if node.key not in self.remote_connected]
+        return [node for node in self._remote_members() if node.key not in self.remote_connected]
 
     def note_lost(self, nodes: Iterable[Node], seconds: float) -> None:
         """These proxies have not registered anywhere in the seconds since their control plane was lost."""
@@ -389,7 +404,8 @@ class Nodes:
         return self._nodes.get(key) or self._unregistered.get(key)
 
     def __iter__(self) -> Iterator[Node]:
-        return iter(tuple(self._nodes.values()))
+        """The proxies on which the mesh depends. A laptop with an intercept may sleep or fail without an alarm."""
+        return iter([node for node in self._nodes.values() if not node.workload.is_intercept])
 
     def __len__(self) -> int:
         return len(self._nodes)
@@ -558,14 +574,10 @@ class Nodes:
                 await self._deadline_moved.wait()
                 await trio.sleep(DEBOUNCE_DELAY)
 
-    def members(self) -> list[Node]:
-        """Return the proxies on which the mesh depends. A laptop with an intercept may sleep or fail without an alarm."""
-        return [node for node in self._nodes.values() if not node.workload.is_intercept]
-
     def rows(self, version_of: Callable[[Node], str]) -> tuple[NodeStatus, ...]:
         """Return the rows of ``proxy-status``, ordered by namespace and name."""
         rows, tunnels = [], self.tunnels()
-        for node in self.members():
+        for node in self:
             version = version_of(node)
             # A proxy that polls another control plane is compared only here.
             node.compare_version(version, trio.current_time())
@@ -575,13 +587,13 @@ class Nodes:
     def connected(self) -> list[Node]:
         """Return the proxies that are connected now. The last reports of the others may be wrong."""
         now = trio.current_time()
-        return [node for node in self.members() if not absence_reason(node, now, self.limits.ttl)]
+        return [node for node in self if not absence_reason(node, now, self.limits.ttl)]
 
     def absent(self) -> tuple[AbsentNode, ...]:
         """Return the registered proxies that are not connected now."""
         has_resumed = self.has_just_resumed()
         now, ttl = trio.current_time(), self.limits.ttl
-        reasons = ((node, absence_reason(node, now, ttl)) for node in self.members())
+        reasons = ((node, absence_reason(node, now, ttl)) for node in self)
         return tuple(
             AbsentNode(
                 *node.row_key,
@@ -744,7 +756,7 @@ class NodeFile:
     def _prepare_save(self) -> Write:
         # After a rollback, the last release refuses the whole file if a new field is not marked as optional.
         data = encode_json(
-            tuple[SavedNode, ...], tuple(_to_saved_node(node, self._nodes) for node in self._nodes), FORMAT
+            tuple[SavedNode, ...], tuple(_to_saved_node(node, self._nodes) for node in self._nodes.registered), FORMAT
         )
         is_confirmed = self._nodes.is_from_backup and all(node.last_seen for node in self._nodes)
 

@@ -169,7 +169,7 @@ class RolloutWaiter:
 
     def _check(self, own: ResourceVersions | None) -> WaitResponse:
         history = self.changer.history
-        connected = [node for node in self.nodes.members() if not self._is_absent(node)]
+        connected = [node for node in self.nodes if not self._is_absent(node)]
         waiting: list[WaitingProxy] = []
         unconcerned: list[RejectedPart] = []
         for node in connected:
@@ -195,7 +195,7 @@ class RolloutWaiter:
 
     async def _versions_of(self, own: Collection[str]) -> ResourceVersions:
         """Return the present versions of resources, and the earlier ones that a connected proxy may still run."""
-        behind = [node for node in self.nodes.members() if not self._is_absent(node) and self._waiting_row(node)]
+        behind = [node for node in self.nodes if not self._is_absent(node) and self._waiting_row(node)]
         oldest = min(map(self.nodes.current_until, behind), default=math.inf)
         versions: list[tuple[str, AppliesTo]] = []
         for changed in await self._possibly_missed(oldest, math.inf):

@@ -76,6 +76,8 @@ so knows that no proxy has checked the headers."""
 TUNNEL_ALPN: Final = "meshd-tunnel-1"
 INTERCEPT_SERIAL_TAG: Final = b"meshdI"
 """The first bytes in the serial number of an intercept's certificate. With fewer, a random number could have them."""
+_SERIAL_END: Final = 40
+"""The serial number follows only the headers and the version of a certificate (RFC 5280 section 4.1)."""
 ANY_HTTP_ALPN: Final = "meshd-http"
 ANY_HTTP_OFFER: Final = (*UNREAD_HTTP_OFFER, ANY_HTTP_ALPN)
 """For Envoy's clusters that use the protocol of their clients. The server selects the last name, which says that a
@@ -199,3 +201,8 @@ def foreign_host_reason(service: str) -> str:
 def bound_host(listener: str) -> str:
     """The service of a listener for ``--bind``; "" for other listeners."""
     return listener.removeprefix(BIND_PREFIX).rpartition("_")[0] if listener.startswith(BIND_PREFIX) else ""
+
+
+def is_intercept_certificate(der: bytes) -> bool:
+    """Whether a verified certificate of the mesh was issued for a ``meshd intercept``."""
+    return INTERCEPT_SERIAL_TAG in der[:_SERIAL_END]

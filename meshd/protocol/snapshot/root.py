@@ -232,7 +232,7 @@ class ProcessSettings:
     envoy_differences: tuple[Difference, ...] = ()
     """What the compiler has left out or refused, because the proxy runs Envoy."""
     intercepts: tuple[Intercept, ...] = ()
-    """Those of its namespace. A gateway gets all."""
+    """Those of the whole mesh. A developer's sidecar gets those of its namespace."""
 
 
 @attrs.frozen

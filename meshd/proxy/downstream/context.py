@@ -107,7 +107,7 @@ class DownstreamContext:
 
     def count_denial(self, listener: str, info: ConnectionInfo, denial: Denial) -> None:
         """Count a new connection that a filter has refused, until the filters of its listener change."""
-        if (compiled := self.config.listeners.get(listener)) is not None:
+        if not info.is_intercept and (compiled := self.config.listeners.get(listener)) is not None:
             self._denying[listener] = compiled.listener
             self.refused_callers.add_denied(info, denial)
 

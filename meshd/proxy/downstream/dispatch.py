@@ -58,6 +58,7 @@ from meshd.protocol.snapshot.names import (
     REUSE_ALPN,
     VIRTUAL_INBOUND,
     VIRTUAL_OUTBOUND,
+    is_intercept_certificate,
 )
 from meshd.protocol.snapshot.tracing import Tracing
 from meshd.proxy.addresses import OwnConnections
@@ -686,8 +687,10 @@ def _connection_info(
     tls = connection.tls
     principal = tls.peer_uri.removeprefix("spiffe://") if tls is not None else ""
     server_name = sniffed.server_name
+    is_intercept = False
     if tls is not None and chain.chain.tls is not None and chain.chain.tls.of_the_mesh:
         server_name = local_server_name(server_name)
+        is_intercept = is_intercept_certificate(tls.peer_certificate)
     if listener.direction is Direction.OUTBOUND:
         # For a captured connection, ``local`` is the address of the server.
         is_remote = not matched.captured and not is_local_client(connection.peer, connection.local)
@@ -715,6 +718,7 @@ def _connection_info(
         handshake=tls,
         tunnel_host=accepted.tunnel_host,
         is_remote=is_remote,
+        is_intercept=is_intercept,
     )
 
 

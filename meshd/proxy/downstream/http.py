@@ -323,6 +323,8 @@ class HttpConnection:
         if metadata and head.version != "HTTP/2":
             self._update_peer(metadata)
         exchange.downstream_peer = self._peer
+        if exchange.config.intercepts is not None:
+            exchange.config.intercepts.classify(exchange)
         if path_error is not None and self._needs_http(exchange):
             raise path_error
         if manager.http.stream_idle_timeout:

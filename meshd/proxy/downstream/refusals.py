@@ -48,7 +48,7 @@ def record_request(
     record.reason = reply.reason
     record.response_headers = response.headers
     record.bytes_sent = response.length or 0
-    config.observers.request(record, runtime.now())
+    record.config.observers.request(record, runtime.now())
 
 
 def read_request_line(data: bytes) -> RequestHead:
@@ -81,7 +81,7 @@ def record_connection(
     denial = detail if isinstance(detail, Denial) else Denial(_DETAILS.get(reason, reason), detail)
     record.detail = denial.detail
     record.reason = denial.reason or str(detail)
-    config.observers.connection(record, runtime.now())
+    record.config.observers.connection(record, runtime.now())
 
 
 def unmatched_connection_info(connection: Connection, listener: str, config: CompiledSnapshot) -> ConnectionInfo:

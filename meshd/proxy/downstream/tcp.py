@@ -89,6 +89,8 @@ class TcpExchange(Exchange):
         self._begin(connection, request, runtime.now())
         self.runtime = runtime
         self.config = config
+        if connection.is_intercept:
+            self.config = config.for_developers(self)
 
     def send_subrequest(self, subrequest: Subrequest) -> Awaitable[SubrequestResult]:
         return self.runtime.send_subrequest(self.config, self.connection, subrequest)
@@ -125,10 +127,10 @@ class TcpConnection:
     ) -> None:
         self._connection = connection
         self._runtime = runtime
-        self._config = config
         self._chain = chain
         # The record of a TCP connection is an exchange without a method.
         self._exchange = TcpExchange(info, RequestHead(b"", b""), runtime, config)
+        self._config = self._exchange.config
         self._early_result: _ServerConnection | MeshdError | None = None
         self.checks_first_line = False
         """Whether the first bytes of the client can still become HTTP."""

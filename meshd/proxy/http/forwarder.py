@@ -53,7 +53,7 @@ from meshd.proxy.upstream.endpoint import (
     no_response_reason,
 )
 from meshd.proxy.upstream.instances import InstanceDestination
-from meshd.request.exchange import REASON_HEADER, Exchange, Marked, Reply, Response
+from meshd.request.exchange import REASON_HEADER, Exchange, Reply, Response
 from meshd.telemetry import peers
 
 if TYPE_CHECKING:
@@ -89,9 +89,12 @@ def forward(
     if target.edits_requests:
         exchange.keep_head()
         target.edit_request(exchange, exchange.request)
+    if intercepts is not None:
+        intercepts.classify(exchange)
+        config = exchange.config
     upstream = config.upstreams.get(target.cluster) or config.upstream(target.cluster)
     called = exchange.connection.local
-    if intercepts is not None and upstream is not None:
+    if config.is_for_developers and intercepts is not None and upstream is not None:
         plan, create_attempts = _plan_marked(exchange, intercepts, upstream, plan, create_attempts)
     if upstream is None:
         response = _respond_missing_cluster(exchange, target, plan)
@@ -143,11 +146,8 @@ def _plan_marked(
     plan: RoutePlan,
     create_attempts: AttemptsFactory | None,
 ) -> tuple[RoutePlan, AttemptsFactory | None]:
-    """The same plan and attempts, unless the request has the mark of an intercept (``intercepts.py``)."""
+    """The plan and the attempts of a developer's request (``intercepts.py``)."""
     headers = exchange.request.headers
-    if not intercepts.is_marked(headers, upstream.cluster):
-        return plan, create_attempts
-    exchange.set_state(Marked())
     retry = plan.retry
     if retry is not None and retry.policy.per_try_timeout:
         retry = RetryPlan.of(attrs.evolve(retry.policy, per_try_timeout=0.0))
@@ -436,8 +436,6 @@ def _record_response(attempts: UpstreamAttempts, response: ResponseHead) -> None
     exchange = attempts.exchange
     host = attempts.host
     assert host is not None
-    if exchange.config.intercepts is not None and exchange.get_state(Marked) is not None:
-        return
     if not exchange.grpc:
         host.outcomes.answered(response.status)
         return

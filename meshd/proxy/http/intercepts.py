@@ -3,7 +3,7 @@
 The service's own sidecar sends them to the developer's machine, as its last step. So routes and policies apply as always,
 callers need not know the intercept, and the real application is at hand when that machine does not respond.
 
-The other proxies of the namespace, and the gateways, know the mark too. They lift their timeouts for it, because a request
+All other proxies know the mark too. They lift their timeouts for it, because a request
 may wait in a debugger, and they do not judge a service by the results of code under development.
 Only proxies that know an intercept load this module.
 """
@@ -17,11 +17,11 @@ from typing import Final
 from meshd.grouping import grouped
 from meshd.net.http.headers import Headers
 from meshd.protocol.messages.intercepts import CLEAR_VALUE, MARK_NAME, mark_digest
-from meshd.protocol.snapshot.cluster import Cluster
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.names import CALLER_HEADER
 from meshd.protocol.snapshot.root import Intercept
-from meshd.request.exchange import Exchange, Marked, Reply
+from meshd.proxy.http.request import ProxyExchange
+from meshd.request.exchange import Exchange, Reply
 
 MAX_MARKS: Final = 8
 """The marks of one request that are checked. A browser has one for each link that it has opened."""
@@ -80,7 +80,7 @@ class Intercepts:
             return None
         return next((each for each in self._of_request(headers) if cluster in each.diverted), None)
 
-    def admit(self, exchange: Exchange) -> Reply | None:
+    def admit(self, exchange: ProxyExchange) -> Reply | None:
         """The first step for a request that is about to be forwarded. Returns the reply if it must not be."""
         direction = exchange.connection.direction
         if direction is Direction.GATEWAY:
@@ -98,7 +98,7 @@ class Intercepts:
         self.restore(headers)
         return None
 
-    def _read_browser(self, exchange: Exchange) -> Reply | None:
+    def _read_browser(self, exchange: ProxyExchange) -> Reply | None:
         """A link sets a cookie, and the cookie becomes a member of ``baggage``."""
         request = exchange.request
         if _NAME not in request.target and not any(_NAME in line for line in request.headers.get_all(_COOKIE)):
@@ -116,7 +116,7 @@ class Intercepts:
         if mark == CLEAR_VALUE.encode():
             cookie = b"%b=; Max-Age=0; %b" % (_NAME, _COOKIE_ATTRIBUTES)
         elif any(self._of_marks((mark,))):
-            exchange.set_state(Marked())
+            exchange.mark()
             kept = list(dict.fromkeys((mark, *marks)))[:MAX_MARKS]
             secure = b"; Secure" if request.scheme == b"https" else b""
             cookie = b"%b=%b; %b%b" % (_NAME, b".".join(kept), _COOKIE_ATTRIBUTES, secure)
@@ -128,9 +128,10 @@ class Intercepts:
         headers = ((b"location", location), (b"set-cookie", cookie), *_NO_STORE)
         return Reply(302, headers=headers, detail="intercept_link", reason="the link of an intercept sets a cookie")
 
-    def is_marked(self, headers: Headers, cluster: Cluster) -> bool:
-        """Whether a request to a cluster has a mark. That of another namespace must not hide it from the metrics."""
-        return any(cluster.inbound or cluster.service_namespace == each.namespace for each in self._of_request(headers))
+    def classify(self, exchange: ProxyExchange) -> None:
+        """Decide whether a request is a developer's. It is called again after the filters, which may add a mark."""
+        if not exchange.config.is_for_developers and any(self._of_request(exchange.request.headers)):
+            exchange.mark()
 
     def divert(self, headers: Headers) -> None:
         """Prepare a request for the developer's sidecar."""

@@ -21,11 +21,8 @@ async def check_application(exchange: ProxyExchange, kind: bytes) -> Response | 
     entry = exchange.entry
     config = exchange.config
     connection = exchange.connection
+    # The configuration for developers lists no upstreams, so an intercept also works while the application is down.
     upstream = config.upstreams.get(entry.only.cluster) if entry is not None and entry.only is not None else None
-    intercepts = config.intercepts
-    if intercepts is not None and upstream is not None:
-        # An intercept also works while the real application is down.
-        upstream = None if intercepts.diversion(exchange.request.headers, upstream.cluster.name) else upstream
     try:
         host = None if upstream is None else upstream.only
         if isinstance(upstream, PassthroughUpstream) and upstream.cluster.captured_port:

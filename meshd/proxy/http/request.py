@@ -137,6 +137,12 @@ class ProxyExchange(Exchange):
         """Replaces that timeout, see ``limit_idle``."""
         self.tunnel: Tunnel | None = None
         """The upstream side after a change of protocol. Bytes are forwarded until both sides have ended."""
+        if connection.is_intercept:
+            self.mark()
+
+    def mark(self) -> None:
+        """Make it a developer's exchange, before its upstream is chosen. Idempotent."""
+        self.config = self.config.for_developers(self)
 
     def find_route(self) -> None:
         """Find the route of the request, or record why there is none."""

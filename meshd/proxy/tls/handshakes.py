@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ssl
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING, cast
 
 import attrs
 
@@ -26,7 +26,7 @@ from meshd.net.tls.context import VerifyingSslContext
 from meshd.protocol.snapshot.cluster import Endpoint, TlsMode, UpstreamTls, names_of
 from meshd.protocol.snapshot.listener import DownstreamTls
 from meshd.protocol.snapshot.matches import MESH_ROOTS, WORKLOAD
-from meshd.protocol.snapshot.names import ANY_HTTP_ALPN, INTERCEPT_SERIAL_TAG, REMOTE_ALPN, TUNNEL_ALPN
+from meshd.protocol.snapshot.names import ANY_HTTP_ALPN, REMOTE_ALPN, TUNNEL_ALPN, is_intercept_certificate
 from meshd.protocol.snapshot.root import (
     ACME_CERTIFICATE,
     FILE_CERTIFICATE,
@@ -287,13 +287,9 @@ async def accept(keys: TlsKeys, connection: Connection, tls: DownstreamTls, serv
             secured = local
     if secured is None:
         secured = await wrap_server(connection, context, verify=verify, server_name=server_name, local_uri=local_uri)
-    if local_uri and secured.tls is not None and INTERCEPT_SERIAL_TAG in secured.tls.peer_certificate[:_SERIAL_END]:
+    if local_uri and secured.tls is not None and is_intercept_certificate(secured.tls.peer_certificate):
         _confine_intercept(secured, secured.tls.peer_uri, local_uri, tls)
     return secured
-
-
-_SERIAL_END: Final = 40
-"""The serial number follows only the headers and the version of a certificate (RFC 5280 section 4.1)."""
 
 
 def _confine_intercept(secured: Connection, peer_uri: str, local_uri: str, tls: DownstreamTls) -> None:

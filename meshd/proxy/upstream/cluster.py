@@ -52,6 +52,8 @@ class Upstream(Members):
         self.outage: Outage | None = None
         self.find_current: Callable[[str], Upstream | None] | None = None
         """Set when it is removed. It finds an upstream of the current configuration by name."""
+        self.developer_copy: Upstream | None = None
+        """See ``Upstreams.developer_copy``. It follows the settings and endpoints of this one."""
         self.callers = CallerViews(self, self._connections, connector.timers) if cluster.original_source else None
 
     def adopt(self, cluster: Cluster, endpoints: Sequence[Endpoint]) -> None:
@@ -65,6 +67,15 @@ class Upstream(Members):
         self.set_endpoints(endpoints)
         self.by_name = cluster.named_by_calls
         self.simple = self.is_simple()
+        if self.developer_copy is not None:
+            self.developer_copy.adopt(cluster, endpoints)
+
+    def set_developer_copy(self, copy: Upstream) -> None:
+        """Let a new upstream follow this one."""
+        self.developer_copy = copy
+        copy.adopt(self.cluster, self._endpoints or ())
+        if self.retired:
+            copy.retire()
 
     def current(self) -> Upstream:
         """Itself, or the upstream that has replaced it. New endpoints can change the settings for connections."""
@@ -80,6 +91,8 @@ class Upstream(Members):
         for host in list(self.hosts.values()):
             self.forget_host(host)
         self.set_endpoints(self._endpoints or ())
+        if self.developer_copy is not None:
+            self.developer_copy.reconnect()
 
     def is_simple(self) -> bool:
         """The current value for ``simple``."""
@@ -152,6 +165,8 @@ class Upstream(Members):
         for host in self.hosts.values():
             self.retire_host(host)
         self._connections.stop_sweeping()
+        if self.developer_copy is not None:
+            self.developer_copy.retire()
 
     # Outages.
 

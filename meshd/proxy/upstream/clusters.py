@@ -138,10 +138,24 @@ class Upstreams:
         export_circuit_breaker_metrics((upstream,), self._deps.registry)
         return upstream
 
+    def developer_copy(self, upstream: Upstream) -> Upstream:
+        """The same cluster for the exchanges of developers, created by the first one.
+
+        It has its own connections, counts and circuit breakers, and no outlier detection. So a request that waits at a
+        breakpoint neither takes the place of a real one, nor counts against an instance.
+        """
+        if (copy := upstream.developer_copy) is None:
+            copy = self._make(upstream.cluster, self._connector)
+            copy.find_current = lambda _name: self.developer_copy(upstream.current())
+            upstream.set_developer_copy(copy)
+        return copy
+
     def forget_client(self, client: ConnectionInfo) -> None:
         """A client has disconnected: close the connections that were opened in its name (PROXY protocol)."""
         for upstream in self._with_proxy_protocol:
             forget_client(upstream, client)
+            if upstream.developer_copy is not None:
+                forget_client(upstream.developer_copy, client)
 
     def in_use(self, *, sweep: bool) -> list[str]:
         """The on-demand clusters that the next configuration must load. ``sweep``: without those idle since the last sweep."""

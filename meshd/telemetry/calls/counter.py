@@ -34,7 +34,7 @@ from meshd.telemetry.calls.outcomes import is_stream
 from meshd.telemetry.calls.paths import fold_path, fold_value
 from meshd.telemetry.calls.service import called_service, other_host, routed_service
 from meshd.telemetry.metrics.labels import intended_cluster
-from meshd.telemetry.observers import ObserverContext, Reader, unmarked
+from meshd.telemetry.observers import ObserverContext, Reader
 from meshd.telemetry.tunnels import is_opened_tunnel
 
 MAX_COMPUTED_PER_SECOND: Final = 300
@@ -149,7 +149,7 @@ class CallCounter:
         for exchange in self._open.keys() - backlog.running.keys():
             if (kind := self._open.pop(exchange)) is not None:
                 self._open_counts[kind] -= 1
-        new = (each for each in unmarked(backlog.running) if each not in self._open and _is_established(each, now))
+        new = (each for each in backlog.judged() if each not in self._open and _is_established(each, now))
         for exchange in islice(new, MAX_NEW_OPEN_CALLS):
             kind = kind_of(proxy.node, proxy.served, exchange, names)
             if kind is not None:

@@ -42,7 +42,7 @@ from meshd.request.tries import DroppedWebSocket, FirstFailure, MovedSession
 from meshd.telemetry.calls.paths import fold_path
 from meshd.telemetry.calls.service import called_service
 from meshd.telemetry.calls.visitors import Visit, Visitors
-from meshd.telemetry.observers import ObserverContext, Reader, unmarked
+from meshd.telemetry.observers import ObserverContext, Reader
 
 MAX_ROWS: Final = 500
 """The rows between two reports from which further routes count as one."""
@@ -213,7 +213,7 @@ class OutcomeCounter:
         if context.backlog is None or not context.backlog.running:
             return
         destinations = Destinations(context)
-        for exchange in unmarked(context.backlog.running):
+        for exchange in context.backlog.judged():
             destination = destinations[exchange.cluster]
             is_traffic = not is_probe(exchange)
             if exchange in counted:

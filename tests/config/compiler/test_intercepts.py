@@ -90,8 +90,13 @@ def test_a_port_of_the_service_selects_that_of_the_application(port, diverted):
     assert [each.diverted for each in snapshot.process.intercepts] == [diverted]
 
 
-@pytest.mark.parametrize("scope", [attrs.evolve(API, namespace="production"), attrs.evolve(API, envoy=True)])
-def test_other_proxies_keep_their_configuration(scope):
+def test_another_namespace_knows_the_mark_but_diverts_nothing():
+    (intercept,) = compile_snapshot(mesh_with(LEASE), attrs.evolve(API, namespace="production")).process.intercepts
+    assert (intercept.digest, intercept.diverted) == (LEASE.digest, ())
+
+
+def test_an_envoy_keeps_its_configuration():
+    scope = attrs.evolve(API, envoy=True)
     assert compile_snapshot(mesh_with(LEASE), scope) == compile_snapshot(Mesh.of(documents(SERVICE)), scope)
 
 

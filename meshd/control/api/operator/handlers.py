@@ -116,7 +116,7 @@ def _preferred_pods(wanted: str, nodes: list[Node]) -> list[Node]:
 
 def find_proxy(context: ApiContext, wanted: str) -> Node:
     """Return the proxy of the mesh that an operator means. Raises Refusal if there is none, or several."""
-    nodes = {node.full_name: node for node in context.nodes.local_and_remote}
+    nodes = {node.full_name: node for node in (*context.nodes.local_and_remote, *context.nodes.intercepts)}
     # Machine names can be long. A prefix is sufficient if it matches only one proxy.
     starts = (f"{wanted}.", wanted) if wanted else ()
     matches = next(filter(None, ([name for name in nodes if name.startswith(start)] for start in starts)), [])
@@ -239,8 +239,8 @@ class OperatorApiHandlers:
             unserved=unserved.descriptions,
             unserved_ports=unserved.ports,
             gateways=tuple(gateway_nodes(nodes)),
-            starting=starting_proxies(nodes.members(), trio.current_time()),
-            stuck=stuck_proxies(nodes.members(), trio.current_time()),
+            starting=starting_proxies(nodes, trio.current_time()),
+            stuck=stuck_proxies(nodes, trio.current_time()),
             instances=instance_statuses(context.inventory.all()),
             containers=context.inventory.gone_containers(gone),
         )

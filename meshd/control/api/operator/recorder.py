@@ -135,7 +135,7 @@ class RecordedRequestSearch:
         prefix = query_id(message.id)
         # Requests may contain personal data, so the audit log records the access first.
         self._context.audit.write("request_recalled", by=operator.name, request=prefix)
-        waiting = {node.key for node in self._context.nodes}
+        waiting = {node.key for node in self._context.nodes.registered}
         queried = len(waiting)
         results: list[ProxySearchResult] = []
 

@@ -39,7 +39,7 @@ Report = Callable[[FinishedRequestAttributes], None]
 
 def observer_of(reports: MixerReports) -> Observer:
     """The function for ``telemetry/registry.py``, for proxies with such rules."""
-    return Observer("mixer", partial(_make, reports))
+    return Observer("mixer", partial(_make, reports), is_log=True)
 
 
 def _make(reports: MixerReports, context: ObserverContext) -> Observe:
