@@ -42,7 +42,6 @@ from meshd.control.audit import AuditWriteError
 from meshd.control.ca.acceptance import certificate_refusal
 from meshd.control.graph.api import ServiceGraphApi
 from meshd.control.health.api import HealthApi
-from meshd.control.intercepts.api import without_intercepts
 from meshd.control.peers.messages import EXCHANGE_PATH
 from meshd.control.quotas.api import QuotaLeaseApi
 from meshd.control.registry.status import NodeKey
@@ -155,7 +154,7 @@ class ControlApi:
             **RecordedRequestSearch(context, polling).routes,
             **self.request_watch.routes,
             **self.pages.routes,
-            **without_intercepts(self.graph.routes),
+            **context.intercepts.guard_reports(self.graph.routes),
             **self._routes_of_calls(),
             **context.routes,
             **context.agents.routes,
@@ -176,11 +175,8 @@ class ControlApi:
             return await calls.answer(request.body)
 
         relay = self.mesh.exchange.relay_calls if self.mesh else None
-        return {
-            **without_intercepts(calls.routes(self.polling, relay)),
-            (b"GET", "/v1/calls"): show,
-            (b"POST", "/v1/traffic"): evaluate,
-        }
+        reports = self.context.intercepts.guard_reports(calls.routes(self.polling, relay))
+        return {**reports, (b"GET", "/v1/calls"): show, (b"POST", "/v1/traffic"): evaluate}
 
     async def for_mesh(self, request: Request, local_handler: Handler) -> Response:
         """Respond with a handler, and add what the other control planes know."""

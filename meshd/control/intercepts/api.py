@@ -148,6 +148,14 @@ class Intercepts:
 
         return handle
 
+    def guard_reports(self, reports: Routes) -> Routes:
+        """Return the same handlers for the traffic reports of proxies, which discard those of a developer's sidecar."""
+
+        async def receive(handler: Handler, request: Request) -> Response:
+            return Response(204, headers=()) if is_intercept(request.caller.node) else await handler(request)
+
+        return {route: partial(receive, handler) for route, handler in reports.items()}
+
     def _admit(self, key: NodeKey, request: Request) -> None:
         """Check a registration, and record the start of its intercept. Raises Refusal or AuditWriteError."""
         registration = read(Registration, request.body)
@@ -261,15 +269,6 @@ class Intercepts:
             return Line(INTERCEPTS, OK, f"{text}, but its tunnel is not open yet")
         hint = "check that the developer's machine reaches the --tunnels port of a running gateway"
         return Line(INTERCEPTS, WARNING, f"{text}, but its tunnel is closed, so the real service gets them", hint=hint)
-
-
-def without_intercepts(reports: Routes) -> Routes:
-    """The same handlers for the traffic reports of proxies, but they discard those of a developer's sidecar."""
-
-    async def receive(handler: Handler, request: Request) -> Response:
-        return Response(204, headers=()) if is_intercept(request.caller.node) else await handler(request)
-
-    return {route: partial(receive, handler) for route, handler in reports.items()}
 
 
 def _check_port(service: Service, number: int) -> None:
