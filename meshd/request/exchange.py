@@ -452,6 +452,10 @@ class Exchange:
         self.request.length = len(self.body)
         return _ready(None)
 
+    def mark(self) -> None:
+        """Make it a developer's exchange, before its upstream is chosen. Idempotent."""
+        self.set_state(Marked())
+
     def update_route(self) -> None:
         """Select the route now, because a filter has set ``reroute``. Without a proxy, the caller of the filters does it."""
         finder = self.get_state(RouteFinder)

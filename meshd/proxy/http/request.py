@@ -141,7 +141,6 @@ class ProxyExchange(Exchange):
             self.mark()
 
     def mark(self) -> None:
-        """Make it a developer's exchange, before its upstream is chosen. Idempotent."""
         self.config = self.config.for_developers(self)
 
     def find_route(self) -> None:
