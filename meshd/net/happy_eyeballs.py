@@ -74,5 +74,6 @@ async def connect_first(network: Network, addresses: Sequence[Address], *, sourc
             error.__cause__.errno: error.__cause__ for _, error in failures if isinstance(error.__cause__, OSError)
         }
         cause = next((causes[each] for each in (*PREFERRED_CAUSES, *causes) if each in causes), None)
-        raise kind("; ".join(f"{address}: {error}" for address, error in failures)) from cause
+        reasons = dict.fromkeys(f"{address}: {error}" for address, error in failures)
+        raise kind("; ".join(reasons)) from cause
     return connected[0]

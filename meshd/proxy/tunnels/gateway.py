@@ -398,6 +398,7 @@ class TunnelServer:
                 other.end(0)
         if previous is not None:
             previous.successor = session
+            previous.link.expect_recovery()
         others.append(session)
         self._sessions[session.id] = session
         try:
@@ -411,7 +412,7 @@ class TunnelServer:
             if not session.is_handed_over:
                 self._deps.log_limit.log(_log, logging.INFO, "tunnel closed", extra={**extra, "why": reason})
         finally:
-            session.end(LAST_DATA_GRACE if session.is_leaving else 0)
+            session.end(LAST_DATA_GRACE if session.is_leaving and not session.link.is_silent() else 0)
             others.remove(session)
             if not others:
                 del self._by_host[permit.host]

@@ -17,6 +17,8 @@ from meshd.proxy.tunnels.wire import DEAD_AFTER, MAX_LINE_SIZE, REDIAL_AFTER, Me
 CONNECTION_ERRORS: Final = (MeshdError, OSError, trio.ClosedResourceError, trio.BrokenResourceError)
 MAX_UNSENT_SIGNALS: Final = 16 * 1024
 """A peer that reads nothing loses further signals."""
+RETRANSMISSION_MARGIN: Final = 1.0
+"""Seconds for TCP's first pause, and for the round trip of the retransmitted signal."""
 
 
 class Link:
@@ -25,12 +27,22 @@ class Link:
     def __init__(self, connection: Connection) -> None:
         self.connection = connection
         self._last_heard = trio.current_time()
+        self._silence = trio.CancelScope(deadline=self._last_heard + DEAD_AFTER)
         self._unsent = bytearray()
         self._has_unsent = trio.Event()
 
     def is_silent(self, seconds: float = REDIAL_AFTER) -> bool:
         """Whether nothing has arrived for this time."""
         return trio.current_time() >= self._last_heard + seconds
+
+    def expect_recovery(self) -> None:
+        """A new link shows that an outage has ended. This one must still show that the old connections work.
+
+        TCP doubles its pause before each retransmission, so that can take as long again as the outage.
+        """
+        now = trio.current_time()
+        pause = min(now - self._last_heard + RETRANSMISSION_MARGIN, DEAD_AFTER)
+        self._silence.deadline = max(self._silence.deadline, now + pause)
 
     def send(self, signal: Signal) -> None:
         """Send a signal soon."""
@@ -51,17 +63,17 @@ class Link:
         return reason
 
     async def _receive_signals(self, on_signals: Callable[[bytes], None]) -> str:
-        with trio.move_on_after(DEAD_AFTER) as silence:
+        with self._silence:
             try:
                 while signals := await self.connection.receive():
                     self._last_heard = trio.current_time()
-                    silence.deadline = self._last_heard + DEAD_AFTER
+                    self._silence.deadline = self._last_heard + DEAD_AFTER
                     on_signals(signals)
                     await trio.lowlevel.checkpoint()
             except CONNECTION_ERRORS as error:
                 return str(error)
             return "the other end has closed the tunnel"
-        return f"no heartbeat for {DEAD_AFTER:g} s"
+        return f"no heartbeat for {trio.current_time() - self._last_heard:.0f} s"
 
     async def _send_signals(self) -> None:
         with suppress(*CONNECTION_ERRORS):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final, cast
@@ -15,7 +15,7 @@ import trio
 from meshd.errors import ConnectionLost
 from meshd.net.abc import AcknowledgedConnection, Connection, Listener, Network
 from meshd.net.address import Address
-from meshd.net.happy_eyeballs import connect_first, interleave_families
+from meshd.net.happy_eyeballs import ATTEMPT_DELAY, connect_first, interleave_families
 from meshd.net.owners import Contained, Owner, run_job, run_owned
 from meshd.net.tcp import socket_of
 from meshd.net.tls.connection import TlsConnection
@@ -34,9 +34,11 @@ from meshd.proxy.tunnels.link import (
 )
 from meshd.proxy.tunnels.wire import (
     CALLER,
+    DEAD_AFTER,
     HANDSHAKE_TIMEOUT,
     LINK_ALPN,
     PING_INTERVAL,
+    REDIAL_AFTER,
     Hello,
     Purpose,
     Signal,
@@ -80,6 +82,8 @@ class _Session:
         self.spares = 0
         self.connections: set[Connection] = set()
         self._sweep_at = 0
+        self.opening: set[trio.CancelScope] = set()
+        """The calls that have no connection yet. They end with the link."""
 
     async def open(self, network: Network, purpose: Purpose) -> Connection:
         """A connection to the gateway, after its ticket. The caller sets the deadline."""
@@ -124,6 +128,13 @@ class _Tunnel:
     returned_after: str = ""
     """The last failed session for which ``on_return`` was called."""
     calls_wait_until: float = -math.inf
+    addresses: Sequence[Address] = ()
+    """Where the last link was opened."""
+
+    def is_silent(self) -> bool:
+        """Whether its link is silent, so that its connections end unless a new link opens in time."""
+        session = self.current()
+        return session is not None and session.link.is_silent()
 
     def current(self) -> _Session | None:
         usable = (each for each in reversed(self.sessions) if not (each.is_gateway_leaving or each.is_handed_over))
@@ -200,9 +211,15 @@ class TunnelClient:
         session = tunnel.current()
         if session is None:
             raise ConnectionLost(self._describe(tunnel))
-        connection = await session.open(self._network, Purpose.CALL)
-        session.track(connection)
-        return connection
+        with trio.CancelScope() as scope:
+            session.opening.add(scope)
+            try:
+                connection = await session.open(self._network, Purpose.CALL)
+            finally:
+                session.opening.remove(scope)
+            session.track(connection)
+            return connection
+        raise ConnectionLost(self._describe(tunnel))
 
     # Links.
 
@@ -236,11 +253,12 @@ class TunnelClient:
                 owner = Contained(Owner.CONNECTION, "tunnel")
                 nursery.start_soon(run_owned, owner, self._run_session, tunnel, session, engine)
             self._announce()
-            await trio.sleep(engine.deps.rng.uniform(RETRY_DELAY / 2, RETRY_DELAY))
+            delay = engine.deps.rng.uniform(RETRY_DELAY / 2, RETRY_DELAY)
+            await trio.sleep(ATTEMPT_DELAY if tunnel.is_silent() else delay)
         del self._tunnels[tunnel.gateway]
 
     async def _dial(self, tunnel: _Tunnel, previous: _Session | None, engine: Engine) -> _Session:
-        connection = await self._connect(self._address_of(tunnel.gateway), engine)
+        connection = await self._connect(tunnel, engine)
         previous_id = "" if previous is None else previous.id.hex()
         try:
             with trio.move_on_after(HANDSHAKE_TIMEOUT):
@@ -260,15 +278,22 @@ class TunnelClient:
             connection.close()
             raise
 
-    async def _connect(self, address: Address, engine: Engine) -> Connection:
+    async def _connect(self, tunnel: _Tunnel, engine: Engine) -> Connection:
         hint = "check that the gateway runs at this host, and that its firewall allows the port"
-        hosts = interleave_families(await engine.deps.resolver.resolve(address.host))
-        with trio.move_on_after(CONNECT_TIMEOUT):
+        if tunnel.is_silent():
+            # The end of an outage must be noticed at once. DNS and TCP would repeat a lost packet only after seconds.
+            timeout = DEAD_AFTER - REDIAL_AFTER
+            attempts = [*tunnel.addresses] * math.ceil(timeout / ATTEMPT_DELAY)
+        else:
+            timeout, address = CONNECT_TIMEOUT, self._address_of(tunnel.gateway)
+            hosts = interleave_families(await engine.deps.resolver.resolve(address.host))
+            attempts = tunnel.addresses = [Address(each, address.port) for each in hosts]
+        with trio.move_on_after(timeout):
             try:
-                return await connect_first(self._network, [Address(each, address.port) for each in hosts])
+                return await connect_first(self._network, attempts)
             except ConnectionLost as error:
                 raise ConnectionLost(f"{error}; {hint}") from error
-        raise ConnectionLost(f"no connection within {CONNECT_TIMEOUT:g} s; {hint}")
+        raise ConnectionLost(f"no connection within {timeout:g} s; {hint}")
 
     async def _run_session(self, tunnel: _Tunnel, session: _Session, engine: Engine) -> None:
         if self.is_leaving:
@@ -288,6 +313,8 @@ class TunnelClient:
                     connection.abort(ConnectionLost(f"the tunnel has failed: {reason}"))
         finally:
             session.link.connection.close()
+            for scope in session.opening:
+                scope.cancel()
             tunnel.sessions.remove(session)
             self._announce()
 
@@ -337,6 +364,7 @@ def _create_session(connection: Connection, welcome: Welcome, previous: _Session
     if previous is not None and welcome.kept:
         previous.successor = session
         previous.link.send(Signal.HAND_OVER)
+        previous.link.expect_recovery()
     elif previous is not None and previous.link.is_silent() and not previous.is_gateway_leaving:
         previous.link.connection.abort(ConnectionLost("this machine has slept, or has another address"))
     return session

@@ -17,12 +17,15 @@ LINK_ALPN: Final = TUNNEL_ALPN
 MAX_LINE_SIZE: Final = 2048
 """Bytes of a ``Hello`` or a ``Welcome``."""
 
-PING_INTERVAL: Final = 1.5
+PING_INTERVAL: Final = 1.0
 """Seconds. The pings also keep the link in the table of a NAT router."""
 REDIAL_AFTER: Final = 3.0
 """Seconds of silence after which the sidecar opens another link. The old one may still recover."""
-DEAD_AFTER: Final = 8.0
-"""Seconds of silence after which both ends reset all connections of a tunnel."""
+DEAD_AFTER: Final = 9.8
+"""Seconds of silence after which both ends reset all connections of a tunnel, so that requests end within 10 s.
+
+An outage of 8 s must fit in, with the time since the last ping and the handshake of a new link.
+"""
 HANDSHAKE_TIMEOUT: Final = 5.0
 """Seconds in which a new connection must say what it is, including the TLS handshake of a link."""
 

@@ -403,7 +403,7 @@ async def test_a_dead_link_needs_no_control_plane(mesh: Mesh):
     assert await server_of(mesh, ann.mark) == "ann"
     with mesh.unplugged(ann.ip):
         # The first one is sent on an open connection.
-        for request, limit in (("GET", 9), ("POST", 1)):
+        for request, limit in (("GET", 10), ("POST", 1)):
             answer = await mesh.call("web", f"{request} http://api/", headers=ann.mark)
             assert (answer.text, answer.took <= limit) == ("api", True)
             assert "x-meshd-caller" in mesh.workload("api").requests[-1].headers

@@ -176,8 +176,8 @@ async def test_a_dead_link_ends_its_requests_and_its_readiness(mesh):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(call, "web", "home")
             nursery.start_soon(call, "home", "web")
-        await mesh.sleep(1)
         assert mesh.now() - began < 10
+        await mesh.sleep(1)
         assert "UH" in (await mesh.call("web", "GET http://home/")).flags
         assert f"no tunnel to the gateway at {gateway.ip}:15009" in unready_reason(home)
         await mesh.sleep(60)
@@ -234,7 +234,7 @@ async def test_the_router_forgets_all_connections(mesh, has_new_address):
     mesh.network.on_wire = translate if has_new_address else None
     began = mesh.now()
     mesh.service("late")
-    # With the same address, the old connections have 8 s to recover.
+    # With the same address, the old connections have nearly 10 s to recover.
     assert await seconds_until_served(mesh) < (5 if has_new_address else 10)
     await mesh.settled()
     assert mesh.now() - began < 10, "the sidecar also has a new connection to the control plane"
@@ -262,6 +262,74 @@ async def test_connections_survive_a_short_outage_and_new_certificates(mesh):
     assert len([wire for wire in mesh.wires(home.ip) if wire.server.local.port == 15009]) == 1 + SPARES + 1
     with mesh.unplugged(home.ip), pytest.raises(ConnectionLost), trio.fail_after(10):
         await connection.receive()
+
+
+async def interrupt_line(mesh: Mesh, home, seconds: float, *, recovers: bool = True) -> None:
+    """As with TCP, lost packets are not repeated at once: those of the open connections take as long again."""
+    old = mesh.wires(home.ip)
+    with mesh.unplugged(home.ip):
+        # An attempt to connect during the outage never succeeds.
+        mesh.network.silent.add(mesh.gateways[0].ip)
+        await mesh.sleep(seconds)
+        mesh.network.silent.remove(mesh.gateways[0].ip)
+    for wire in old:
+        wire.stall()
+    await mesh.sleep(seconds)
+    for wire in old if recovers else ():
+        wire.resume()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seconds", [5, 8])
+async def test_requests_survive_an_outage(mesh, seconds):
+    mesh.service("slow", respond(delay=100))
+    _, home = await start(mesh, respond(delay=100))
+
+    async def call(caller, service):
+        assert (await mesh.call(caller, f"POST http://{service}/", timeout=200)).status == 200
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(call, "web", "home")
+        nursery.start_soon(call, "home", "slow")
+        for _ in range(4):
+            # Each outage begins at another time between two pings.
+            await mesh.sleep(6.25)
+            await interrupt_line(mesh, home, seconds)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("failure", ["dead line", "dead line while it stops", "router restarts"])
+async def test_requests_end_at_the_caller_when_their_path_is_given_up(mesh, failure):
+    mesh.service("slow", hang())
+    gateway, home = await start(mesh, hang())
+
+    async def call(caller, service, delay=0):
+        await mesh.sleep(delay)
+        assert (await mesh.call(caller, f"POST http://{service}/")).status == 503
+        # After a new link, the old one has as long again as the outage.
+        assert mesh.now() - began < (13 if failure == "router restarts" else 10)
+
+    began = mesh.now() + 1
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(call, "web", "home")
+        nursery.start_soon(call, "home", "slow")
+        if failure == "dead line while it stops":
+            await mesh.sleep(0.5)
+            await home.proxy.program.proxy.role.tunnels.drain(0)
+        await trio.sleep_until(began)
+        if failure == "router restarts":
+            await interrupt_line(mesh, home, 5, recovers=False)
+            return
+        with mesh.unplugged(home.ip):
+            nursery.start_soon(call, "web", "home", 7)
+            nursery.start_soon(call, "home", "slow", 7)
+            await mesh.sleep(7.5)
+            # This call does not even get a TCP connection.
+            mesh.network.silent.add(gateway.ip)
+            nursery.start_soon(call, "home", "slow")
+            await mesh.sleep(0.1)
+            mesh.network.silent.remove(gateway.ip)
+            await mesh.sleep(10)
 
 
 @pytest.mark.slow
@@ -540,7 +608,7 @@ async def test_a_flood_leaves_room_for_others(mesh):
     await mesh.sleep(0.1)
     assert len(open_at(mesh, gateway, "203.0.113.10")) < MAX_NEW_CONNECTIONS
     assert await seconds_until_served(mesh) == 0
-    await mesh.sleep(9)
+    await mesh.sleep(10)
     assert not open_at(mesh, gateway, "203.0.113.9") + open_at(mesh, gateway, "203.0.113.10")
     assert b'meshd_tunnel_refused_total{reason="limit"}' in (await gateway.proxy.admin("/stats/prometheus"))[1]
 
