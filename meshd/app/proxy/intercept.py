@@ -47,14 +47,13 @@ from meshd.app.settings import (
 from meshd.errors import UNREACHABLE, StartError
 from meshd.net.address import Address
 from meshd.protocol.messages.intercepts import (
-    CLEAR_VALUE,
-    MARK_NAME,
     InterceptName,
     InterceptPlan,
     InterceptRequest,
     mark_digest,
 )
 from meshd.protocol.messages.proxy import Registration
+from meshd.protocol.snapshot.names import CLEAR_VALUE, MARK_NAME
 from meshd.units import SECONDS
 
 START_TIMEOUT: Final = 20 * SECONDS

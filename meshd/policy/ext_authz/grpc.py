@@ -29,6 +29,7 @@ from meshd.policy.metadata import metadata_value
 from meshd.protocol.snapshot.filters import ExternalAuthorization
 from meshd.protocol.snapshot.matching import compile_any
 from meshd.request.exchange import ConnectionInfo, Exchange, Reply, Subrequest, SubrequestResult
+from meshd.request.marks import without_marks
 from meshd.units import KIB
 
 METHOD: Final = "/envoy.service.auth.v3.Authorization/Check"
@@ -119,7 +120,9 @@ class GrpcAuthorizer:
 
     def make_request(self, exchange: Exchange, body: bytes, *, partial: bool | None) -> Subrequest:
         """Create the request to the authorizer, which by default gets all headers."""
-        request, attributes = exchange.request, self._attributes(exchange.connection)
+        # The authorizer may be outside the mesh, and the forwarder removes no marks from a body.
+        request = without_marks(exchange.request)
+        attributes = self._attributes(exchange.connection)
         http = attributes.request.http
         http.id = exchange.request_id.decode("ascii", "replace")
         http.method = _text(request.method)

@@ -19,10 +19,6 @@ from meshd.units import MINUTES
 
 ALLOW_LABEL: Final = "meshd.dev/intercept"
 """Of a Namespace or a workload: with ``true``, operators may intercept there."""
-MARK_NAME: Final = "meshd-intercept-key"
-"""The mark's name in ``baggage``, in a link and in a cookie. All releases mask the values of names that end like this."""
-CLEAR_VALUE: Final = "off"
-"""A link with this in the place of the mark removes the cookie."""
 CERTIFICATE_TTL: Final = 10 * MINUTES
 MAX_INTERCEPTS: Final = 100
 """For the whole mesh. Each one costs a request with a mark one hash at most."""

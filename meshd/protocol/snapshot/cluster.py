@@ -450,6 +450,13 @@ class Cluster:
         return self.name.startswith(("inbound|", "InboundPassthroughCluster"))
 
     @property
+    def is_outside(self) -> bool:
+        """Whether its hosts are outside the mesh, or unknown to it."""
+        if self.service or self.external:
+            return self.external
+        return self.discovery is Discovery.ORIGINAL_DESTINATION and not self.inbound
+
+    @property
     def captured_port(self) -> bool:
         """Whether the cluster leads to ``port`` of the application, at the address that the caller used."""
         return self.discovery is Discovery.ORIGINAL_DESTINATION and self.name.startswith("inbound|")

@@ -74,6 +74,10 @@ UNREAD_HTTP_OFFER: Final = ("istio-http/1.1", "istio")
 """For HTTP that a sidecar forwards as TCP. The server's policies for requests apply. It selects none of these names, and
 so knows that no proxy has checked the headers."""
 TUNNEL_ALPN: Final = "meshd-tunnel-1"
+MARK_NAME: Final = "meshd-intercept-key"
+"""The name of an intercept's mark in ``baggage``, in a link and in a cookie. Its ending makes all releases mask its value."""
+CLEAR_VALUE: Final = "off"
+"""A link with this in the place of the mark removes the cookie."""
 INTERCEPT_SERIAL_TAG: Final = b"meshdI"
 """The first bytes in the serial number of an intercept's certificate. With fewer, a random number could have them."""
 _SERIAL_END: Final = 40

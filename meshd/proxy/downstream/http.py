@@ -65,6 +65,7 @@ from meshd.proxy.downstream.detection import UPGRADE_REFUSED, allows_tunnel, fin
 from meshd.proxy.http.body import MAX_WRITE_SIZE, PIECE_SIZE
 from meshd.proxy.http.envoy_filters import ServerHeader
 from meshd.proxy.http.headers import ForwardingHeaders
+from meshd.proxy.http.marks import label_response, read_marks
 from meshd.proxy.http.reachability import check_application
 from meshd.proxy.http.reading import CLOSED_ERRORS, MAX_FIRST_PIECE_SIZE
 from meshd.proxy.http.replies import (
@@ -84,6 +85,7 @@ from meshd.proxy.overload import NEW_WORK_SIZE
 from meshd.proxy.passthrough import cancelled_with, dns_error
 from meshd.proxy.reasons import blocked_host_reason
 from meshd.request.exchange import ConnectionInfo, Exchange, Reply, Response
+from meshd.request.marks import ReceivedMarks
 from meshd.request.tries import dropped_websocket
 from meshd.telemetry import peers
 from meshd.telemetry.tunnels import is_failed_tunnel, is_opened_tunnel
@@ -323,6 +325,8 @@ class HttpConnection:
         if metadata and head.version != "HTTP/2":
             self._update_peer(metadata)
         exchange.downstream_peer = self._peer
+        if (link_reply := read_marks(exchange)) is not None:
+            return local_response(exchange, link_reply)
         if exchange.config.intercepts is not None:
             exchange.config.intercepts.classify(exchange)
         if path_error is not None and self._needs_http(exchange):
@@ -407,6 +411,8 @@ def _apply_header_policies(exchange: ProxyExchange, response: Response) -> None:
 def _send(exchange: ProxyExchange, response: Response) -> Awaitable[None]:
     """Send the response to the client. It returns an awaitable instead of adding an ``await``."""
     head = response.head
+    if exchange.config.intercepts is not None or exchange.get_state(ReceivedMarks) is not None:
+        label_response(exchange, response)
     if not head.headers.has(b"date"):
         head.headers.put(b"date", exchange.runtime.date.now())
     exchange.status = head.status

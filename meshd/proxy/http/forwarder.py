@@ -25,6 +25,7 @@ from meshd.proxy.http.attempts import UpstreamAttempts, add_protocol_hint, apply
 from meshd.proxy.http.body import WHOLE
 from meshd.proxy.http.headers import ATTEMPT_COUNT, WAIT_HEADER, WAITING_UPLOAD
 from meshd.proxy.http.logins import target_with_login
+from meshd.proxy.http.marks import INTERCEPTED_BY, REAL_SERVICE, SERVED_BY
 from meshd.proxy.http.messages import count_requests, count_responses
 from meshd.proxy.http.reading import MAX_FIRST_PIECE_SIZE
 from meshd.proxy.http.replies import (
@@ -54,12 +55,11 @@ from meshd.proxy.upstream.endpoint import (
 )
 from meshd.proxy.upstream.instances import InstanceDestination
 from meshd.request.exchange import REASON_HEADER, Exchange, Reply, Response
+from meshd.request.marks import without_marks
 from meshd.telemetry import peers
 
 if TYPE_CHECKING:
     from meshd.proxy.http.intercepts import Intercepts
-
-_INTERCEPTED_BY: Final = b"x-meshd-intercept"
 
 AttemptsFactory = Callable[[ProxyExchange, Upstream, RoutePlan], UpstreamAttempts]
 
@@ -210,7 +210,10 @@ class _DivertedAttempts(UpstreamAttempts):
     def accept(self, head: ResponseHead) -> None:
         super().accept(head)
         if self._application is not None:
-            head.headers.set(_INTERCEPTED_BY, self._operator)
+            head.headers.set(INTERCEPTED_BY, self._operator)
+        else:
+            reason = b"the intercept of %b does not respond" % self._operator
+            head.headers.set(SERVED_BY, b"%b, because %b" % (REAL_SERVICE, reason))
 
 
 def _pick_target(exchange: ProxyExchange, entry: RouteEntry) -> Target:
@@ -410,6 +413,9 @@ def _record_connection(attempts: UpstreamAttempts, pooled: PooledConnection) -> 
         head.headers.put(ATTEMPT_COUNT, b"x-envoy-attempt-count: %d" % exchange.attempts)
     if head.expect_continue or (pooled.mtls and pooled.sent_metadata is not exchange.config.node_metadata):
         head = _head_for_connection(head, exchange, pooled)
+    if attempts.upstream.cluster.is_outside:
+        # Whoever has the mark of an intercept reaches a developer's machine.
+        head = without_marks(head)
     return _announce_wait(attempts, head) if pooled.mtls and exchange.runtime.limits.endpoint_wait else head
 
 

@@ -8,37 +8,32 @@ import attrs
 import pytest
 import trio
 
-from meshd.agent.client import ControlError
 from meshd.app.proxy.binds import listener_name
 from meshd.app.proxy.intercept import instructions
 from meshd.certs.x509.crypto import make_key_and_request
 from meshd.control.api.operator.roles import Role
 from meshd.protocol.messages.health import RESTART_PERIOD
-from meshd.protocol.messages.intercepts import ALLOW_LABEL, CERTIFICATE_TTL, MARK_NAME, mark_digest
+from meshd.protocol.messages.intercepts import ALLOW_LABEL, CERTIFICATE_TTL, mark_digest
 from meshd.protocol.messages.operator import BanRequest
 from meshd.protocol.messages.proxy import CertificateRequest, Registration, SecretsRequest
+from meshd.protocol.snapshot.names import MARK_NAME
 from meshd.proxy.tunnels.gateway import RETURN_TIME
 from meshd.testing import Mesh, respond
 from meshd.testing.processes import OUTBOUND
-from tests.support.mesh.intercepts import APPLICATION, Laptop, audit, operators
+from tests.support.mesh.intercepts import (
+    ALLOWED,
+    APPLICATION,
+    SHOP,
+    Laptop,
+    audit,
+    intercept_line,
+    open_shop,
+    operators,
+    refusal,
+    server_of,
+    verdict,
+)
 
-ALLOWED = '{apiVersion: v1, kind: Namespace, metadata: {name: staging, labels: {meshd.dev/intercept: "true"}}}'
-SITE = """
-apiVersion: networking.istio.io/v1
-kind: Gateway
-metadata: {name: shop, namespace: staging}
-spec:
-  selector: {istio: ingressgateway}
-  servers: [{port: {number: 8080, name: http, protocol: HTTP}, hosts: [shop.example.com]}]
----
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {name: shop, namespace: staging}
-spec:
-  hosts: [shop.example.com]
-  gateways: [shop]
-  http: [{timeout: 5s, route: [{destination: {host: web, port: {number: 80}}}]}]
-"""
 RULES = """
 apiVersion: networking.istio.io/v1
 kind: VirtualService
@@ -77,40 +72,10 @@ metadata: {name: api, namespace: staging}
 spec: {selector: {app: api}, ports: [{name: http, port: 80, targetPort: 9080}]}
 """
 """Only such a port gets ``x-meshd-caller``."""
-SHOP = "http://shop.example.com:8080"
-
-
-async def forward_baggage(request):
-    headers = {"baggage": request.headers["baggage"]} if "baggage" in request.headers else {}
-    answer = await request.call("GET http://api/", headers=headers, timeout=4000)
-    return respond(answer.status, answer.body)
-
-
-async def open_shop(mesh: Mesh, *documents: str, **api):
-    mesh.store.put("namespace.yaml", ALLOWED)
-    mesh.apply(SITE, *documents)
-    gateway = mesh.gateway(tunnels=True)
-    mesh.service("web", forward_baggage, namespace="staging")
-    await mesh.service("api", namespace="staging", **api)
-    return gateway
-
-
-async def server_of(mesh: Mesh, headers=(), request: str = "GET http://api/") -> str:
-    return (await mesh.call("web", request, headers=headers)).text
-
-
-async def verdict(mesh: Mesh, laptop: Laptop) -> list[dict]:
-    return json.loads(await laptop.ask("GET", "/v1/verdict", bearer=laptop.credential))["lines"]
 
 
 def apply(engine, snapshot) -> None:
     engine.commit(engine.prepare(attrs.evolve(snapshot, version="changed")))
-
-
-async def refusal(request) -> ControlError:
-    with pytest.raises(ControlError) as caught:
-        await request
-    return caught.value
 
 
 async def test_only_marked_requests_reach_each_laptop(mesh: Mesh):
@@ -220,7 +185,7 @@ async def test_a_link_marks_a_browser_two_calls_deep(mesh: Mesh):
     printed = dict(line.split(None, 1) for line in instructions(ann.settings))
     assert printed["link:"] == f"{SHOP}/?{MARK_NAME}={ann.settings.mark}"
     answer = await gateway.call(f"GET {printed['link:'].replace('/?', '//cart?a=1&')}")
-    answer.expect(status=302, headers={"location": "/cart?a=1", "cache-control": "no-store"})
+    answer.expect(status=302, headers={"location": "/cart?a=1", "cache-control": "private, no-store"})
     cookie, _, attributes = answer.headers["set-cookie"].partition("; ")
     assert attributes == "Path=/; HttpOnly; SameSite=Lax"
 
@@ -450,11 +415,6 @@ async def test_it_is_off_until_a_label_allows_it(mesh: Mesh):
     assert "ann may not intercept" in str(await refusal(ann.plan("api")))
     await vic.intercept("api")
     assert (await mesh.call("open", "GET http://api/", headers=vic.mark)).text == "vic"
-
-
-async def intercept_line(mesh: Mesh, laptop: Laptop) -> dict:
-    (line,) = (each for each in await verdict(mesh, laptop) if each["part"] == "intercepts")
-    return line
 
 
 async def test_the_label_of_a_workload_opens_no_other_instance(mesh: Mesh):

@@ -63,6 +63,12 @@ async def test_what_is_told_of_a_request(nursery, autojump_clock) -> None:
     assert attributes.source.address.socket_address.address == "127.0.0.1"
 
 
+async def test_it_gets_no_mark_of_an_intercept(nursery, autojump_clock) -> None:
+    at = await with_service(nursery, SETTINGS, say(yes()))
+    await at.call(headers=[(b"baggage", b"user=7,meshd-intercept-key=5f0c")])
+    assert heard(at).request.http.headers["baggage"] == "user=7"
+
+
 @pytest.mark.parametrize("is_raw", [False, True])
 async def test_a_long_body_with_invalid_text(nursery, autojump_clock, is_raw) -> None:
     at = await with_service(nursery, attrs.evolve(SETTINGS, max_body_size=10**6, raw_body=is_raw), say(yes()))

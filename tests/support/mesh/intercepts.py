@@ -7,9 +7,10 @@ from random import Random
 from typing import Any
 
 import attrs
+import pytest
 import trio
 
-from meshd.agent.client import BootstrapTrust, Channel, ControlClient, ControlPlaneRequest, bearer_headers
+from meshd.agent.client import BootstrapTrust, Channel, ControlClient, ControlError, ControlPlaneRequest, bearer_headers
 from meshd.agent.settings import AgentConfig, AgentDependencies
 from meshd.app.proxy.intercept import InterceptSettings, create_sidecar
 from meshd.app.settings import ControlAccess
@@ -19,17 +20,35 @@ from meshd.control.api.operator.credentials import OperatorStore
 from meshd.control.api.operator.roles import Role
 from meshd.net.address import Address
 from meshd.net.memory import StaticResolver
-from meshd.protocol.messages.intercepts import MARK_NAME, InterceptPlan, InterceptRequest
+from meshd.protocol.messages.intercepts import InterceptPlan, InterceptRequest
 from meshd.protocol.messages.proxy import read, write
 from meshd.protocol.snapshot.formats import FORMAT
-from meshd.protocol.snapshot.names import VIRTUAL_OUTBOUND
-from meshd.testing import Mesh
+from meshd.protocol.snapshot.names import MARK_NAME, VIRTUAL_OUTBOUND
+from meshd.testing import Mesh, respond
 from meshd.testing.apps import DEFAULT_RESPONSE, AppEnvironment, FakeApp, Script
 from meshd.testing.client import Call, Client
 from meshd.testing.processes import API, ProxyProcess
 from meshd.testing.responses import Answer
 
 APPLICATION = Address("127.0.0.1", 5000)
+ALLOWED = '{apiVersion: v1, kind: Namespace, metadata: {name: staging, labels: {meshd.dev/intercept: "true"}}}'
+SITE = """
+apiVersion: networking.istio.io/v1
+kind: Gateway
+metadata: {name: shop, namespace: staging}
+spec:
+  selector: {istio: ingressgateway}
+  servers: [{port: {number: 8080, name: http, protocol: HTTP}, hosts: [shop.example.com]}]
+---
+apiVersion: networking.istio.io/v1
+kind: VirtualService
+metadata: {name: shop, namespace: staging}
+spec:
+  hosts: [shop.example.com]
+  gateways: [shop]
+  http: [{timeout: 5s, route: [{destination: {host: web, port: {number: 80}}}]}]
+"""
+SHOP = "http://shop.example.com:8080"
 
 
 def operators(mesh: Mesh) -> OperatorStore:
@@ -114,3 +133,37 @@ class Laptop:
         return await self._client.send(
             Call.of(request, "", **more), to or self.sidecar.engine.addresses[VIRTUAL_OUTBOUND]
         )
+
+
+async def forward_baggage(request):
+    headers = {"baggage": request.headers["baggage"]} if "baggage" in request.headers else {}
+    answer = await request.call("GET http://api/", headers=headers, timeout=4000)
+    return respond(answer.status, answer.body)
+
+
+async def open_shop(mesh: Mesh, *documents: str, site: str = SITE, **api):
+    mesh.store.put("namespace.yaml", ALLOWED)
+    mesh.apply(site, *documents)
+    gateway = mesh.gateway(tunnels=True)
+    mesh.service("web", forward_baggage, namespace="staging")
+    await mesh.service("api", namespace="staging", **api)
+    return gateway
+
+
+async def server_of(mesh: Mesh, headers=(), request: str = "GET http://api/") -> str:
+    return (await mesh.call("web", request, headers=headers)).text
+
+
+async def verdict(mesh: Mesh, laptop: Laptop) -> list[dict]:
+    return json.loads(await laptop.ask("GET", "/v1/verdict", bearer=laptop.credential))["lines"]
+
+
+async def refusal(request) -> ControlError:
+    with pytest.raises(ControlError) as caught:
+        await request
+    return caught.value
+
+
+async def intercept_line(mesh: Mesh, laptop: Laptop) -> dict:
+    (line,) = (each for each in await verdict(mesh, laptop) if each["part"] == "intercepts")
+    return line
