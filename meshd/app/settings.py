@@ -14,6 +14,7 @@ from meshd.net.address import Address
 from meshd.protocol.messages.scraping import ScrapingSettings
 
 if TYPE_CHECKING:
+    from meshd.app.proxy.port_choice import PortReport
     from meshd.config.documents.publish import Site
     from meshd.protocol.messages.proxy import GatewayTopology
 
@@ -210,11 +211,8 @@ class Application:
     """Whether it first gets SIGINT, if no terminal can send that. Development servers are written for Ctrl-C."""
     mesh: Path | None = None
     """The runtime directory of a mesh with which it ends."""
-    note_address: Callable[[Address, Sequence[str], Mapping[str, str]], None] | None = None
-    """Gets each address that ``--upstream auto`` finds, with the command and its environment.
-
-    With it, the sidecar also finds out which of the application's ports speak HTTP.
-    """
+    note_port: Callable[[PortReport, Sequence[str], Mapping[str, str]], None] = lambda *_: None
+    """Gets each result of ``--upstream auto``, with the command and its environment."""
 
 
 def is_empty_directory(path: Path) -> bool:

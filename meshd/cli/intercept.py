@@ -29,6 +29,7 @@ def intercept(
     command: Annotated[
         list[str], typer.Argument(metavar="-- COMMAND...", help="The command that starts your version of it.")
     ],
+    *,
     upstream: Annotated[
         Address | None,
         typer.Option(
@@ -48,6 +49,10 @@ def intercept(
             help="Forward a local port to a service of the namespace, such as its database (repeatable).",
         ),
     ] = None,
+    new_mark: Annotated[
+        bool,
+        typer.Option("--new-mark", help="Replace your mark for this service. Earlier links and headers stop working."),
+    ] = False,
     control: Annotated[
         str,
         typer.Option(
@@ -94,4 +99,4 @@ def intercept(
         upstream=Address(upstream.host or "127.0.0.1", upstream.port) if upstream else None,
         binds=tuple(bind or ()),
     )
-    raise typer.Exit(run(settings, command))
+    raise typer.Exit(run(settings, command, new_mark=new_mark))

@@ -23,7 +23,7 @@ import attrs
 import trio
 
 from meshd.app.process.tree import SEARCH_INTERVAL, search_pause
-from meshd.app.proxy.port_choice import PortChoice, PortProtocol, is_exposed
+from meshd.app.proxy.port_choice import PortChoice, PortProtocol, PortReport, is_exposed
 from meshd.app.proxy.warnings import is_declared_tcp
 from meshd.app.settings import AUTO_PORT, AUTO_UPSTREAM
 from meshd.errors import ConnectionLost
@@ -45,6 +45,8 @@ MAX_WAIT: Final = 60 * SECONDS
 
 The time does not begin with each attempt, so retries cannot multiply it.
 """
+LISTEN_TIMEOUT: Final = 10 * SECONDS
+"""How long an application may be without a port before the user is told."""
 WAITING_INTERVAL: Final = 0.05 * SECONDS
 """Between two searches for the port while a request waits."""
 IDLE_TIME: Final = 10 * SECONDS
@@ -60,7 +62,12 @@ SLOW_ANSWER: Final = 3 * SECONDS
 LISTENS_FIELD: Final = "listens"
 EXPOSED_FIELD: Final = "exposed"
 PROTOCOL_FIELD: Final = "protocol"
+OTHER_PORTS_FIELD: Final = "other_ports"
 """The fields of the log line about a new address."""
+NO_PORT: Final = (
+    "found no port of the application, so its requests wait and then fail: "
+    "if its server is not a process of the command, as with `docker run`, give its port with --upstream"
+)
 
 
 class FindSockets(Protocol):
@@ -73,11 +80,11 @@ class FindSockets(Protocol):
 
 @attrs.frozen
 class Inspection:
-    """The further work in a project of ``meshd up``."""
+    """Examines the ports of an application, and gets the result."""
 
     find_protocol: Callable[[Address], Awaitable[PortProtocol | None]]
     """Returns None if the port has closed."""
-    note_address: Callable[[Address], None]
+    note_port: Callable[[PortReport], None]
 
 
 class AutoUpstream:
@@ -104,7 +111,7 @@ class AutoUpstream:
         self._is_choosing = False
         """Whether requests wait for the protocol of the address, because another port may be the right one."""
         self._listening: frozenset[Address] = frozenset()
-        self._announced: tuple[Address, PortProtocol | None] | None = None
+        self._announced: tuple[Address | None, PortProtocol] | None = None
 
     @property
     def unready_reason(self) -> str:
@@ -125,7 +132,7 @@ class AutoUpstream:
         find_sockets: FindSockets,
         preferred_port: int,
         apply: Callable[[Snapshot], None],
-        inspection: Inspection | None = None,
+        inspection: Inspection,
     ) -> None:
         """Search until cancelled, which means that the application has exited. ``preferred_port`` is 0 for none."""
         self._choice = PortChoice(preferred_port)
@@ -133,8 +140,7 @@ class AutoUpstream:
         self._announced = None
         try:
             async with trio.open_nursery() as inspection_nursery:
-                if inspection is not None:
-                    inspection_nursery.start_soon(run_job, self._find_protocols, inspection)
+                inspection_nursery.start_soon(run_job, self._find_protocols, inspection)
                 await self._search(find_sockets, apply, inspection)
         finally:
             self._is_resting = False
@@ -145,7 +151,7 @@ class AutoUpstream:
                 self._searched = trio.Event()
 
     async def _search(
-        self, find_sockets: FindSockets, apply: Callable[[Snapshot], None], inspection: Inspection | None
+        self, find_sockets: FindSockets, apply: Callable[[Snapshot], None], inspection: Inspection
     ) -> None:
         last_activity = trio.current_time()
         while True:
@@ -213,20 +219,35 @@ class AutoUpstream:
             if self._snapshot is not None:
                 apply(self._snapshot)
 
-    def _announce(self, inspection: Inspection | None) -> None:
-        """Log a new address. With an inspection, this waits for its protocol."""
+    def _announce(self, inspection: Inspection) -> None:
+        """Report a new address as soon as its protocol is known, or that there is none."""
         address = self._choice.address
-        protocol = None if address is None or inspection is None else self._protocol_at(address)
-        is_pending = inspection is not None and protocol is None
-        self._is_choosing = is_pending and len({each.port for each in self._listening}) > 1
-        if address is None or is_pending or (address, protocol) == self._announced:
+        protocol = PortProtocol.UNKNOWN if address is None else self._protocol_at(address)
+        ports = {each.port for each in self._listening}
+        self._is_choosing = protocol is None and len(ports) > 1
+        waited = trio.current_time() - (self._deadline - MAX_WAIT)
+        if protocol is None or (address is None and waited < LISTEN_TIMEOUT) or (address, protocol) == self._announced:
             return
         self._announced = (address, protocol)
-        fields = {LISTENS_FIELD: str(address), EXPOSED_FIELD: is_exposed(address.port, self._listening)}
-        if inspection is not None:
-            fields[PROTOCOL_FIELD] = str(protocol)
-            inspection.note_address(address)
-        logger.info("found the application's port", extra=fields)
+        if address is not None:
+            ports.remove(address.port)
+        report = PortReport(address, protocol, tuple(sorted(ports)))
+        inspection.note_port(report)
+        self._log(report)
+
+    def _log(self, report: PortReport) -> None:
+        fields: dict[str, object] = {}
+        if report.other_ports:
+            fields[OTHER_PORTS_FIELD] = ", ".join(map(str, report.other_ports))
+        if report.address is None:
+            logger.warning(NO_PORT, extra=fields)
+            return
+        fields[LISTENS_FIELD] = str(report.address)
+        fields[EXPOSED_FIELD] = is_exposed(report.address.port, self._listening)
+        fields[PROTOCOL_FIELD] = str(report.protocol)
+        logger.info(
+            "found the application's port%s", ", which speaks no HTTP" if report.lacks_http else "", extra=fields
+        )
 
     def wrap_network(self, network: Network) -> Network:
         """The same network, whose connections to the application wait for it."""

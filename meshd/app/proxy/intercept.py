@@ -7,7 +7,6 @@ be a debugger.
 from __future__ import annotations
 
 import os
-import secrets
 import signal
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -15,6 +14,7 @@ from functools import partial
 from pathlib import Path
 from types import FrameType
 from typing import Final
+from urllib.parse import quote
 
 import attrs
 import trio
@@ -26,7 +26,9 @@ from meshd.app.process.runtime import ProcessDependencies
 from meshd.app.process.sockets import select_search
 from meshd.app.proxy.command import mesh_variable, no_proxy_variables
 from meshd.app.proxy.inbound import LOOPBACK
+from meshd.app.proxy.mark_file import create_mark, hold_mark
 from meshd.app.proxy.parts import ProxyParts
+from meshd.app.proxy.port_choice import PortProtocol, PortReport
 from meshd.app.proxy.run import ApplicationRunner, stdout_for_application
 from meshd.app.proxy.sidecar import SidecarRole
 from meshd.app.proxy.sources.abc import SnapshotSource
@@ -44,6 +46,7 @@ from meshd.app.settings import (
     SidecarSettings,
     Workload,
 )
+from meshd.app.state import state_home
 from meshd.errors import UNREACHABLE, StartError
 from meshd.net.address import Address
 from meshd.protocol.messages.intercepts import (
@@ -73,7 +76,7 @@ class InterceptSettings:
     upstream: Address | None = None
     """None lets the sidecar find the port."""
     binds: tuple[ServiceBind, ...] = ()
-    mark: str = attrs.field(factory=lambda: secrets.token_hex(16), repr=False)
+    mark: str = attrs.field(factory=create_mark, repr=False)
 
     @property
     def urls(self) -> dict[str, ServiceBind]:
@@ -177,6 +180,25 @@ def instructions(intercept: InterceptSettings) -> Iterator[str]:
         yield f"warning: marked requests stay at an instance, because {warning}"
 
 
+def port_lines(report: PortReport) -> Iterator[str]:
+    """The lines about the port of the user's process. The log has a warning if there is none."""
+    if report.address is None:
+        return
+    others = ", ".join(map(str, report.other_ports))
+    choice = f" It also listens at {others}: choose another port with --upstream." if others else ""
+    yield f"Requests go to your process at {report.address}.{choice}"
+    if report.protocol is PortProtocol.UNKNOWN:
+        yield f"warning: {report.address} has not answered an HTTP request yet"
+    elif report.lacks_http:
+        spoken = "TLS" if report.protocol is PortProtocol.TLS else "no HTTP"
+        yield f"warning: {report.address} speaks {spoken}, so these requests fail: let the process serve plain HTTP"
+
+
+def _tell_port(report: PortReport, *_: object) -> None:
+    for line in port_lines(report):
+        _tell(line)
+
+
 @attrs.define(eq=False)
 class _InterceptProgram:
     """The ``Program`` of the command."""
@@ -225,7 +247,14 @@ def _variables(urls: Mapping[str, str]) -> dict[str, str]:
     return {**urls, **ports, **no_proxy_variables(os.environ)}
 
 
-def run(intercept: InterceptSettings, command: Sequence[str]) -> int:
+def _mark_path(intercept: InterceptSettings) -> Path:
+    """Each mesh has its own marks, because its services see them."""
+    request = intercept.request
+    name = f"{intercept.plan.operator}@{request.service}.{request.namespace}@{intercept.control.addresses[0].host}"
+    return state_home(os.environ) / "marks" / quote(name, safe="@")
+
+
+def run(intercept: InterceptSettings, command: Sequence[str], *, new_mark: bool) -> int:
     """Run the command and its sidecar, and return the command's exit code.
 
     Raises:
@@ -233,8 +262,13 @@ def run(intercept: InterceptSettings, command: Sequence[str]) -> int:
     """
     if intercept.upstream is None:
         select_search()
-    application = Application(tuple(command), _variables, intercept.urls, stops_with_interrupt=True)
-    with stdout_for_application() as stdout:
+    application = Application(
+        tuple(command), _variables, intercept.urls, stops_with_interrupt=True, note_port=_tell_port
+    )
+    with hold_mark(_mark_path(intercept), renew=new_mark) as mark, stdout_for_application() as stdout:
+        if mark.problem:
+            _tell(f"warning: this run has a mark of its own, because {mark.problem}")
+        intercept = attrs.evolve(intercept, mark=mark.value)
         sidecar = create_sidecar(intercept)
         runner = ApplicationRunner(sidecar, sidecar, application, os.environ, propagation_time=0.0, stdout=stdout)
         runtime.run(_InterceptProgram(runner, intercept), sidecar.settings.logging)

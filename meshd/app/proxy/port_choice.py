@@ -1,6 +1,6 @@
 """Chooses the address that gets the requests, among those at which an application listens. Pure.
 
-1. The port of the variable ``PORT`` comes first, and then the lowest one.
+1. The port of the variable ``PORT`` comes first, and then the lowest one. That of a profiler comes last.
 2. The port of a debugger never counts.
 3. A port that was open beside a better one never counts. During a restart, it may be the only one for a moment.
 4. Helper processes listen at ports that the system chooses, often before the server does. Such a port counts only if
@@ -21,6 +21,8 @@ from meshd.units import SECONDS
 
 DEBUGGER_PORTS: Final = frozenset({2345, 5005, 5678, 9229, 9230})
 """Those of Delve, Java, debugpy, Node.js and its first child process."""
+PROFILER_PORT: Final = 6060
+"""That of Go's ``net/http/pprof``. It speaks HTTP, and is below the usual ports of servers."""
 FIRST_EPHEMERAL_PORT: Final = 32768
 """Linux's ``ip_local_port_range`` begins here, and that of macOS is above it."""
 EPHEMERAL_DELAY: Final = 3 * SECONDS
@@ -41,6 +43,21 @@ class PortProtocol(enum.StrEnum):
 
 _HTTP: Final = frozenset({PortProtocol.HTTP, PortProtocol.HTTP2})
 _NOT_HTTP: Final = frozenset({PortProtocol.TLS, PortProtocol.TCP})
+
+
+@attrs.frozen
+class PortReport:
+    """What the user learns about the ports of an application."""
+
+    address: Address | None
+    """The one that gets the requests; None if there has been none for some time."""
+    protocol: PortProtocol = PortProtocol.UNKNOWN
+    other_ports: tuple[int, ...] = ()
+
+    @property
+    def lacks_http(self) -> bool:
+        """Whether the address is known to speak another protocol."""
+        return self.protocol in _NOT_HTTP
 
 
 @attrs.frozen
@@ -69,8 +86,8 @@ class PortChoice:
         if self.preferred in ports:
             return self._with_fixed_port(self.preferred, listening)
         ports -= DEBUGGER_PORTS | self.secondary
-        if ports and min(ports) < FIRST_EPHEMERAL_PORT:
-            return self._with_fixed_port(min(ports), listening)
+        if fixed := {port for port in ports if port < FIRST_EPHEMERAL_PORT}:
+            return self._with_fixed_port(min(fixed - {PROFILER_PORT} or fixed), listening)
         if not ports or self.had_fixed_port:
             return attrs.evolve(self, address=None)
         if self.ephemeral_since is None:

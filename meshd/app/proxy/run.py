@@ -24,9 +24,10 @@ import trio
 from meshd.app.process import runtime
 from meshd.app.process.runtime import ProcessDependencies, Program
 from meshd.app.process.sockets import select_search
-from meshd.app.proxy.auto_upstream import CLUSTER, Inspection
+from meshd.app.proxy.auto_upstream import CLUSTER, LISTEN_TIMEOUT, Inspection
 from meshd.app.proxy.binds import listener_name
 from meshd.app.proxy.command import RunningCommand, check_program, environment, start_command
+from meshd.app.proxy.port_protocol import ProtocolProbe
 from meshd.app.proxy.sidecar import SidecarRole, create_sidecar, with_hot_restart
 from meshd.app.proxy.start import ProxyProgram
 from meshd.app.settings import Application, SidecarSettings
@@ -41,8 +42,6 @@ logger = logging.getLogger(__name__)
 
 PROPAGATION_TIME = 1.5 * SECONDS
 """Seconds until callers avoid this workload. A change reaches a thousand proxies within about one second."""
-LISTEN_TIMEOUT = 10 * SECONDS
-"""Seconds for an application to start listening, before a warning is logged."""
 FINISH_TIME = 2 * SECONDS
 """Seconds for active requests before a restart. A stream, or a request at a breakpoint, would never finish."""
 MESH_CHECK_INTERVAL = 1 * SECONDS
@@ -240,13 +239,10 @@ class ApplicationRunner:
             return
         search = select_search()(running.tree)
         port = running.environ.get("PORT", "")
-        inspection = None
-        if (note_address := self.application.note_address) is not None:
-            # Only the sidecars of a project need this module.
-            from meshd.app.proxy.port_protocol import ProtocolProbe
-
-            probe = ProtocolProbe(proxy.parts.deps.network, linux.awaits_accept, search.find_program)
-            inspection = Inspection(probe.find, lambda address: note_address(address, running.command, running.environ))
+        probe = ProtocolProbe(proxy.parts.deps.network, linux.awaits_accept, search.find_program)
+        inspection = Inspection(
+            probe.find, lambda report: self.application.note_port(report, running.command, running.environ)
+        )
         await proxy.role.auto_upstream.follow(
             search.find, int(port) if port.isdecimal() else 0, proxy.parts.applier.apply, inspection
         )

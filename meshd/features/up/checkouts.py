@@ -18,6 +18,7 @@ import attrs
 
 from meshd.app.paths import PROJECT_LINKS
 from meshd.app.proxy.command import mesh_variable
+from meshd.app.proxy.port_choice import PortReport
 from meshd.control import discovery
 from meshd.disk import files
 from meshd.features.up.procfile import Entry
@@ -74,9 +75,18 @@ class UsedPort:
 
 
 def record_port(
-    address: Address, command: Sequence[str], environ: Mapping[str, str], *, runtime: Path, directory: str, service: str
+    report: PortReport,
+    command: Sequence[str],
+    environ: Mapping[str, str],
+    *,
+    runtime: Path,
+    directory: str,
+    service: str,
 ) -> None:
     """Store the port of an application in the runtime directory of its mesh. Errors are ignored: it may have ended."""
+    address = report.address
+    if address is None:
+        return
     line = command[-1] if "-c" in command[:2] else shlex.join(command)
     variables = [name for name, value in environ.items() if _has_number(value, address.port)]
     used = UsedPort(directory, service, line, address.host, address.port, variables)

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
 from meshd.app.project import STORE
-from meshd.app.proxy.auto_upstream import EXPOSED_FIELD, LISTENS_FIELD, PROTOCOL_FIELD
+from meshd.app.proxy.auto_upstream import EXPOSED_FIELD, LISTENS_FIELD, NO_PORT, OTHER_PORTS_FIELD, PROTOCOL_FIELD
 from meshd.app.proxy.command import has_own_proxy
 from meshd.app.proxy.port_choice import PortProtocol
 from meshd.features.up.plan import Layout, host_of
@@ -60,6 +60,9 @@ def is_notable(record: Mapping[str, Any]) -> bool:
 def format_record(record: Mapping[str, Any]) -> str:
     """A line of meshd's JSON log as text."""
     text = str(record["message"])
+    if text == NO_PORT:
+        # That is no fault in a Procfile, which also has workers.
+        return "it listens at no port for requests"
     # A finding already names its level.
     if record["level"] != "info" and record["level"] not in text.lower().split()[:3]:
         text = f"{record['level']}: {text}"
@@ -93,20 +96,23 @@ class OwnAddress(NamedTuple):
     address: Address
     is_exposed: bool
     protocol: PortProtocol
+    other_ports: str = ""
 
 
 def own_address(record: Mapping[str, Any]) -> OwnAddress | None:
     """The address that a line of a sidecar's JSON log announces."""
     if LISTENS_FIELD not in record:
         return None
-    return OwnAddress(Address.parse(record[LISTENS_FIELD]), record[EXPOSED_FIELD], PortProtocol(record[PROTOCOL_FIELD]))
+    address, protocol = Address.parse(record[LISTENS_FIELD]), PortProtocol(record[PROTOCOL_FIELD])
+    return OwnAddress(address, record[EXPOSED_FIELD], protocol, record.get(OTHER_PORTS_FIELD, ""))
 
 
 def address_line(service: str, own: OwnAddress, gateway_port: int) -> str:
     """The announcement of a process that listens."""
     port = own.address.port
+    others = f"; it also listens at {own.other_ports}" if own.other_ports else ""
     if own.protocol in _WITHOUT_URL:
         place = f"port {port}, open to the network" if own.is_exposed else str(own.address)
-        return f"{service} listens at {place} ({_WITHOUT_URL[own.protocol]}; this address bypasses the mesh)"
+        return f"{service} listens at {place} ({_WITHOUT_URL[own.protocol]}; this address bypasses the mesh){others}"
     direct = f"port {port} is open to the network, and" if own.is_exposed else f"address {own.address}"
-    return f"{service} is at http://{host_of(service)}:{gateway_port}/ (its own {direct} bypasses the mesh)"
+    return f"{service} is at http://{host_of(service)}:{gateway_port}/ (its own {direct} bypasses the mesh){others}"

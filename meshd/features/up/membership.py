@@ -108,7 +108,7 @@ def join_mesh(
         lambda bound: application_variables(project, service, {**own, **bound}).values,
         urls,
         stops_with_interrupt=True,
-        note_address=partial(checkouts.record_port, runtime=runtime, directory=project.directory, service=service),
+        note_port=partial(checkouts.record_port, runtime=runtime, directory=project.directory, service=service),
     )
     return settings, application
 

@@ -4,8 +4,8 @@ import attrs
 import pytest
 import trio
 
-from meshd.app.proxy.auto_upstream import MAX_WAIT, AutoUpstream, Inspection
-from meshd.app.proxy.port_choice import PortProtocol
+from meshd.app.proxy.auto_upstream import LISTEN_TIMEOUT, MAX_WAIT, NO_PORT, AutoUpstream, Inspection
+from meshd.app.proxy.port_choice import PortProtocol, PortReport
 from meshd.app.proxy.sources.plain import plain_snapshot
 from meshd.app.settings import AUTO_UPSTREAM
 from meshd.errors import ConnectionLost
@@ -17,6 +17,10 @@ OLD, NEW = Address("127.0.0.1", 3000), Address("127.0.0.1", 4000)
 SNAPSHOT = plain_snapshot(AUTO_UPSTREAM, Peer())
 
 
+async def speaks_http(address):
+    return PortProtocol.HTTP
+
+
 @attrs.define
 class FakeApplication:
     network: MemoryNetwork = attrs.Factory(MemoryNetwork)
@@ -25,7 +29,7 @@ class FakeApplication:
     searches: list[bool] = attrs.Factory(list)
     upstream: AutoUpstream = attrs.Factory(lambda: AutoUpstream(lambda _client, _server: False))
     running: trio.CancelScope = attrs.Factory(trio.CancelScope)
-    inspection: Inspection | None = None
+    inspection: Inspection = Inspection(speaks_http, lambda _: None)
 
     async def run(self):
         async def find(*, is_idle):
@@ -130,7 +134,7 @@ async def test_the_port_that_speaks_http_gets_the_requests(
     nursery.start_soon(application.run)
     assert await application.connect() == chosen
     await trio.sleep(100)
-    assert noted == announced
+    assert [report.address for report in noted] == announced
     assert len(asked) == len(set(asked))
 
 
@@ -147,3 +151,26 @@ async def test_requests_wait_for_the_http_port_although_another_one_stays_open(n
             await trio.sleep(10)
         assert await application.connect() == NEW
         application.listeners.pop().close()
+
+
+async def test_the_user_learns_the_port_and_that_there_is_none(nursery, autojump_clock, caplog):
+    reports = []
+    application = FakeApplication(inspection=Inspection(speaks_http, reports.append))
+    nursery.start_soon(application.run)
+    await trio.sleep(LISTEN_TIMEOUT - 1)
+    assert reports == []
+    await trio.sleep(2 * MAX_WAIT)
+    assert (reports, caplog.messages) == ([PortReport(None)], [NO_PORT])
+
+    server, profiler = Address("127.0.0.1", 8080), Address("127.0.0.1", 6060)
+    application.listeners += map(application.network.listen, (server, profiler))
+    assert await application.connect() == server
+    # A reload is no news.
+    application.listeners.pop(0).close()
+    await application.listen_after(LISTEN_TIMEOUT / 2, server)
+    await trio.sleep(MAX_WAIT)
+    assert reports[1:] == [PortReport(server, PortProtocol.HTTP, (6060,))]
+
+    application.listeners.pop().close()
+    await trio.sleep(MAX_WAIT)
+    assert reports[2:] == [PortReport(None, other_ports=(6060,))]
