@@ -71,6 +71,7 @@ PARTS = {
     "capture.node": "capture net",
     "capture.docker": f"{PROTOCOL} capture config.documents config.model net net.http",
     "proxy": f"{EXCHANGE} policy telemetry certs net.protobuf",
+    "proxy.tunnels": f"{EXCHANGE} proxy telemetry certs net.clients",
     "proxy.health": "protocol.snapshot net net.http net.grpc net.protobuf net.clients",
     "envoy": "protocol.snapshot policy telemetry telemetry.cel certs net.http net.protobuf net.clients",
     "envoy.patches": "protocol.snapshot envoy net.http",

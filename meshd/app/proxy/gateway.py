@@ -123,7 +123,7 @@ class GatewayRole:
         if settings.tunnels is not None:
             from meshd.app.proxy.tunnels import GatewayTunnels
 
-            self.tunnels = GatewayTunnels(settings, parts)
+            self.tunnels = GatewayTunnels(settings, parts, self.node)
         if settings.is_standalone:
             return self._from_files(parts)
         access = discovery.find_control(settings.control, os.environ, deps.wall_clock)

@@ -23,6 +23,7 @@ from meshd.net.owners import run_job
 from meshd.protocol.messages.proxy import Registration
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.tunnels.gateway import RETURN_TIME, TunnelServer
+from meshd.proxy.tunnels.replicas import Replicas
 from meshd.proxy.tunnels.sidecar import TunnelClient
 
 logger = logging.getLogger(__name__)
@@ -99,7 +100,7 @@ class SidecarTunnels:
 class GatewayTunnels:
     """The ``Tunnels`` of a gateway."""
 
-    def __init__(self, settings: GatewaySettings, parts: ProxyParts) -> None:
+    def __init__(self, settings: GatewaySettings, parts: ProxyParts, node: str) -> None:
         """Bind the port. It belongs to this process, and not to its workers or its Envoy.
 
         Raises:
@@ -112,7 +113,8 @@ class GatewayTunnels:
         listener = listen(parts.deps, ListenAddress(Address("", settings.tunnels.port), explicit=True), "tunnels")
         assert listener is not None, "this port cannot be switched off"
         self._port = listener.address.port
-        self._server = TunnelServer(listener, parts.deps.network, parts.engine)
+        replicas = Replicas(node, Address(self._public_host, self._port))
+        self._server = TunnelServer(listener, parts.deps.network, parts.engine, replicas)
         if parts.deps.resources.has_predecessor:
             parts.status.instance.set_open_tunnels(None)
 

@@ -63,8 +63,9 @@ def _is_neighbour(machine: str, access: TunnelAccess | None) -> bool:
 
 
 def compile_tunnels(mesh: Mesh, scope: ProxyAttributes) -> Tunnels:
-    """The permits for a gateway that takes tunnels, or the gateways for a sidecar with a tunnel."""
+    """The gateways, and for a gateway that takes tunnels also the permits."""
     tunnels, domain = (mesh.tunnels or MeshTunnels()).tunnels, f"spiffe://{scope.trust_domain}"
-    if scope.kind == GATEWAY:
-        return Tunnels(permits=tuple(attrs.evolve(each, identity=domain + each.identity) for each in tunnels.permits))
-    return Tunnels(gateways=tuple(attrs.evolve(each, identity=domain + each.identity) for each in tunnels.gateways))
+    gateways = tuple(attrs.evolve(each, identity=domain + each.identity) for each in tunnels.gateways)
+    if scope.kind != GATEWAY:
+        return Tunnels(gateways)
+    return Tunnels(gateways, tuple(attrs.evolve(each, identity=domain + each.identity) for each in tunnels.permits))

@@ -40,7 +40,7 @@ FIRST_RELEASE: Final = "0.9.0"
 """The first release whose programs work with this one."""
 FIRST_FORMAT: Final = 14
 """The format of ``FIRST_RELEASE``."""
-FORMAT: Final = 14
+FORMAT: Final = 15
 """The format that this release reads. The first addition in a release increases it."""
 
 FORMAT_HEADER: Final = b"x-meshd-format"
@@ -62,7 +62,9 @@ class Gate:
         self.__attrs_init__(name, since, covers, protects)
 
 
-GATES: Final[tuple[Gate, ...]] = ()
+GATES: Final[tuple[Gate, ...]] = (
+    Gate("", 15, "TunnelGateway.node", protects=False),
+)  # fmt: skip
 
 
 def gates_by_part(gates: Iterable[Gate]) -> Mapping[str, Gate]:

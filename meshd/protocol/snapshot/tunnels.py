@@ -42,6 +42,8 @@ class TunnelGateway:
     host: str
     """With ``port``, its entry in ``RemoteNetwork.gateways``."""
     port: int
+    node: str = ""
+    """Several gateways can have one public address, behind a load balancer."""
 
 
 @attrs.frozen
@@ -62,7 +64,7 @@ class TunnelPermit:
 
 @attrs.frozen
 class Tunnels:
-    """A sidecar has ``gateways``, and a gateway has ``permits``."""
+    """Only a gateway has ``permits``."""
 
     gateways: tuple[TunnelGateway, ...] = ()
     permits: tuple[TunnelPermit, ...] = ()

@@ -7,7 +7,7 @@ import math
 import os
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from enum import StrEnum
 from functools import partial
 from typing import Final
@@ -38,6 +38,7 @@ from meshd.proxy.tunnels.link import (
     receive_message,
 )
 from meshd.proxy.tunnels.relay import Relay
+from meshd.proxy.tunnels.replicas import Replicas, wait_caller
 from meshd.proxy.tunnels.wire import (
     DEAD_AFTER,
     HANDSHAKE_TIMEOUT,
@@ -45,6 +46,7 @@ from meshd.proxy.tunnels.wire import (
     LINK_ALPN,
     REDIAL_AFTER,
     SESSION_ID_SIZE,
+    TAG_SIZE,
     TICKET,
     Hello,
     Purpose,
@@ -53,6 +55,7 @@ from meshd.proxy.tunnels.wire import (
     Welcome,
     encode_caller,
     encode_message,
+    link_tag,
 )
 from meshd.proxy.upstream.exposed import INSTANCE_WAIT, find_named_instance
 from meshd.request.exchange import namespace_of
@@ -75,6 +78,8 @@ LAST_DATA_GRACE: Final = 5.0
 """Seconds in which callers can still receive the last data of a sidecar that has stopped."""
 RETURN_TIME: Final = 5.0
 """Seconds after the start of a gateway in which the tunnels of its predecessor return."""
+REPLICA_WAIT: Final = 1.0
+"""Seconds that a link for an unknown gateway waits for the next snapshot."""
 
 
 class Reason(StrEnum):
@@ -99,8 +104,8 @@ class _Refused(MeshdError):
 class _Session:
     """One link of a sidecar, with its connections."""
 
-    def __init__(self, permit: TunnelPermit, link: Link, route: tuple[str, str], expiry: float) -> None:
-        self.id = os.urandom(SESSION_ID_SIZE)
+    def __init__(self, permit: TunnelPermit, link: Link, route: tuple[str, str], expiry: float, tag: bytes) -> None:
+        self.id = tag + os.urandom(SESSION_ID_SIZE - TAG_SIZE)
         self.tickets = TicketCheck(os.urandom(KEY_SIZE))
         self.permit = permit
         self.link = link
@@ -201,9 +206,11 @@ class TunnelServer:
         listener: The port.
         network: For connections to sidecars without a tunnel.
         engine: Has the limits, the certificates and the endpoints.
+        replicas: The other gateways behind the same load balancer.
     """
 
-    def __init__(self, listener: Listener, network: Network, engine: Engine) -> None:
+    def __init__(self, listener: Listener, network: Network, engine: Engine, replicas: Replicas) -> None:
+        self._replicas = replicas
         self._listener = listener
         self._network = network
         self._engine = engine
@@ -222,7 +229,7 @@ class TunnelServer:
         self.changed = trio.Event()
         """Set, and then replaced, when ``open_tunnels`` may have changed."""
         self._started_at = math.inf
-        self._is_leaving = False
+        self._leaving = trio.Event()
         self._new_connections = Slots(MAX_NEW_CONNECTIONS)
         self._tunnels = Slots(deps.limits.tunnels)
         self._relays = Slots(min(deps.limits.tunnel_connections, deps.max_sockets // 4))
@@ -239,7 +246,9 @@ class TunnelServer:
         """Use the permits of a snapshot."""
         self._groups, self._sidecar_hosts = snapshot.endpoints, None
         permits = () if snapshot.tunnels is None else snapshot.tunnels.permits
+        self._replicas.adopt(() if snapshot.tunnels is None else snapshot.tunnels.gateways)
         if self._tls is not None and permits == tuple(self._permits.values()):
+            self._announce()
             return
         self._permits = {(each.identity, each.node): each for each in permits}
         self._endpoints = {instance_id(each.host, port): (each, port) for each in permits for port in each.ports}
@@ -290,7 +299,7 @@ class TunnelServer:
         self._leave()
 
     def _leave(self) -> None:
-        self._is_leaving = True
+        self._leaving.set()
         for session in self._sessions.values():
             session.link.send(Signal.LEAVING)
 
@@ -323,14 +332,22 @@ class TunnelServer:
     async def _identify(self, connection: Connection) -> Callable[[], Awaitable[None]]:
         """Read the first bytes. Returns the function that serves the connection."""
         first = await receive_exactly(connection, 1)
+        may_pass_on = first[0] != Purpose.PASSED_ON
+        if not may_pass_on:
+            first = await receive_exactly(connection, 1)
         connection.unread(first)
         if first[0] in (Purpose.SPARE, Purpose.CALL):
-            session = self._check_ticket(await receive_exactly(connection, TICKET.size))
+            ticket = await receive_exactly(connection, TICKET.size)
+            if may_pass_on and (replica := self._replicas.find(TICKET.unpack(ticket)[1][:TAG_SIZE])):
+                return partial(self._pass_on, connection, replica, ticket)
+            session = self._check_ticket(ticket)
             if first[0] == Purpose.SPARE:
                 return partial(session.add_spare, connection)
             return partial(self._serve_call, connection, session, _named_instance(await peek_hello(connection)))
         hello = await peek_hello(connection)
         if LINK_ALPN in hello.alpn:
+            if may_pass_on and (replica := await self._find_replica(link_tag(hello.server_name))):
+                return partial(self._pass_on, connection, replica, b"")
             return await self._accept_link(connection)
         return partial(self._serve_caller, connection, _named_instance(hello))
 
@@ -339,6 +356,27 @@ class TunnelServer:
         if session is None or not session.tickets.accept(ticket):
             raise _Refused(Reason.TICKET, "the ticket is invalid or used, or its tunnel has ended")
         return session
+
+    # The connections of other replicas.
+
+    async def _find_replica(self, tag: bytes) -> Address | None:
+        """None lets this gateway take the link. A sidecar without a control plane may know only earlier gateways."""
+        if tag in (b"", self._replicas.own_tag):
+            return None
+        # The sidecar may have learned of a new replica first.
+        await self._wait_for(partial(self._replicas.find, tag), REPLICA_WAIT)
+        return self._replicas.find(tag)
+
+    async def _pass_on(self, connection: Connection, address: Address, ticket: bytes) -> None:
+        """The replica checks the ticket, or the certificate of a link."""
+        with self._relay_slot(connection):
+            with _timeout(HANDSHAKE_TIMEOUT, Reason.NO_TUNNEL):
+                replica = await self._network.connect(address)
+            with closing(replica):
+                await replica.send(bytes([Purpose.PASSED_ON]) + ticket)
+                if ticket and ticket[0] == Purpose.SPARE:
+                    await wait_caller(connection, replica, self._leaving)
+                await self._relay(connection, replica)
 
     # Links.
 
@@ -377,9 +415,10 @@ class TunnelServer:
         if permit is None or not has_serial(permit, f"{int.from_bytes(certificate.serial):x}"):
             text = f"the control plane has registered no sidecar {hello.node} with --tunnel for this certificate"
             raise _Refused(Reason.CERTIFICATE, f"{text} ({identity})")
-        if self._is_leaving:
+        if self._leaving.is_set():
             raise _Refused(Reason.NO_TUNNEL, "the gateway is stopping")
-        return _Session(permit, Link(connection), (hello.address, connection.peer.host), certificate.not_after)
+        route = (hello.address, connection.peer.host)
+        return _Session(permit, Link(connection), route, certificate.not_after, self._replicas.own_tag)
 
     async def _run_session(self, session: _Session, hello: Hello) -> None:
         permit = session.permit
@@ -389,7 +428,7 @@ class TunnelServer:
             raise _Refused(Reason.LIMIT, "the gateway has too many tunnels (--limit tunnels)")
         others = self._by_host.setdefault(permit.host, [])
         previous = next((each for each in others if each.id.hex() == hello.previous), None)
-        if previous is not None and previous.route != session.route and previous.link.is_silent(REDIAL_AFTER - 1):
+        if previous is not None and self._has_moved(previous, session) and previous.link.is_silent(REDIAL_AFTER - 1):
             # Its connections have the old address, so no request must wait for them.
             previous.end(0)
             previous = None
@@ -420,6 +459,12 @@ class TunnelServer:
             del self._sessions[session.id]
             self._announce()
 
+    def _has_moved(self, previous: _Session, session: _Session) -> bool:
+        """Behind a load balancer, each link may come from another address."""
+        if self._replicas.has_others:
+            return previous.route[0] != session.route[0]
+        return previous.route != session.route
+
     def _on_signals(self, session: _Session, signals: bytes) -> None:
         if Signal.HAND_OVER in signals:
             session.hand_over()
@@ -432,7 +477,7 @@ class TunnelServer:
             session.link.connection.abort(ConnectionLost("the control plane no longer has this sidecar"))
         elif Signal.PING in signals:
             session.link.send(Signal.PING)
-            if not (self._is_leaving or session.is_leaving):
+            if not (self._leaving.is_set() or session.is_leaving):
                 session.request_spares()
 
     # Relayed connections.
@@ -524,7 +569,7 @@ class TunnelServer:
             with self._slot(self._relays, connection, problem, permit):
                 yield
         finally:
-            if self._is_leaving:
+            if self._leaving.is_set():
                 self._announce()
 
     async def _relay(self, client: Connection, server: Connection) -> None:

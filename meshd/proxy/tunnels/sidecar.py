@@ -45,6 +45,7 @@ from meshd.proxy.tunnels.wire import (
     Welcome,
     decode_caller,
     encode_message,
+    link_server_name,
     make_ticket,
 )
 
@@ -79,6 +80,7 @@ class _Session:
         self.successor: _Session | None = None
         self.is_handed_over = False
         self.is_gateway_leaving = False
+        self.needs_new_link = False
         self.spares = 0
         self.connections: set[Connection] = set()
         self._sweep_at = 0
@@ -263,8 +265,9 @@ class TunnelClient:
         try:
             with trio.move_on_after(HANDSHAKE_TIMEOUT):
                 tls = UpstreamTls(TlsMode.ISTIO_MUTUAL, subject_alt_names=(tunnel.gateway.identity,))
+                server_name = link_server_name(tunnel.gateway.node)
                 connection = await engine.deps.tls.connect(
-                    connection, tls, Endpoint("", 0), mutual=True, alpn=(LINK_ALPN,), server_name=""
+                    connection, tls, Endpoint("", 0), mutual=True, alpn=(LINK_ALPN,), server_name=server_name
                 )
                 failed = previous_id if previous is not None and previous.link.is_silent() else tunnel.lost
                 if failed not in ("", tunnel.returned_after):
@@ -332,7 +335,14 @@ class TunnelClient:
             session.is_gateway_leaving = True
             tunnel.problem = "the gateway is stopping"
             tunnel.calls_wait_until = trio.current_time() + CALL_WAIT
+            self._replace_links_at(self._address_of(tunnel.gateway))
             self._announce()
+
+    def _replace_links_at(self, address: Address) -> None:
+        """Behind a load balancer, the link to one replica may pass through another one, which is stopping."""
+        for tunnel in self._tunnels.values():
+            if self._address_of(tunnel.gateway) == address and (session := tunnel.current()) is not None:
+                session.needs_new_link = True
 
     # Callers.
 
@@ -372,9 +382,9 @@ def _create_session(connection: Connection, welcome: Welcome, previous: _Session
 
 def _is_healthy(session: _Session, engine: Engine) -> bool:
     """The gateway closes a link when its certificate expires, so a new certificate needs a new link."""
-    return not session.link.is_silent() and engine.deps.tls.is_still_valid(
-        cast("TlsConnection", session.link.connection)
-    )
+    if session.needs_new_link or session.link.is_silent():
+        return False
+    return engine.deps.tls.is_still_valid(cast("TlsConnection", session.link.connection))
 
 
 async def _ping(link: Link) -> None:

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import hashlib
 import hmac
 import json
+import re
 import struct
 from enum import IntEnum
 from ipaddress import IPv6Address, ip_address
@@ -101,14 +103,34 @@ class Purpose(IntEnum):
     """It waits for a caller."""
     CALL = 0xF2
     """The sidecar's own ClientHello follows."""
+    PASSED_ON = 0xF3
+    """A replica of the gateway sends this byte before a link or a ticket that it has got by a load balancer."""
 
 
+TAG_SIZE: Final = 3
 SESSION_ID_SIZE: Final = 8
+"""The tag of its gateway, and random bytes."""
 KEY_SIZE: Final = 32
 TICKET: Final = struct.Struct(f"!B{SESSION_ID_SIZE}sQ16s")
 """The purpose, the session, a number, and the HMAC of the three."""
 TICKET_WINDOW: Final = 8192
 """Connections overtake each other. A ticket expires when the gateway has seen a number that is so much higher."""
+
+
+def gateway_tag(node: str) -> bytes:
+    """Tells apart the gateways behind one address (``replicas.py``)."""
+    return hashlib.sha256(node.encode()).digest()[:TAG_SIZE]
+
+
+def link_server_name(node: str) -> str:
+    """The server name of a link to this gateway; "" if its node is unknown."""
+    return f"{gateway_tag(node).hex()}.gateway.meshd" if node else ""
+
+
+def link_tag(server_name: str) -> bytes:
+    """The tag in a ``link_server_name``; b"" for any other name."""
+    match = re.fullmatch(r"((?:[0-9a-f]{2})+)\.gateway\.meshd", server_name)
+    return bytes.fromhex(match[1]) if match else b""
 
 
 def make_ticket(purpose: int, session: bytes, number: int, key: bytes) -> bytes:

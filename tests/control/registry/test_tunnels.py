@@ -92,11 +92,11 @@ async def test_a_hot_restart_keeps_the_tunnels_and_renews_the_connections(nodes)
 async def test_a_gateway_has_a_permit_for_each_registered_sidecar(nodes):
     home, edge, flow = register(nodes, **AT_HOME), gateway(nodes), MeshDataflow()
     permit = TunnelPermit(home.workload.address, f"spiffe://{DOMAIN}/ns/default/sa/reviews", "n1", (15006,))
-    assert snapshot(nodes, edge, flow=flow).tunnels == Tunnels(permits=(permit,))
+    assert snapshot(nodes, edge, flow=flow).tunnels.permits == (permit,)
     nodes.remove(home.key)
     assert snapshot(nodes, edge, flow=flow).tunnels == Tunnels()
     register(nodes, service="", inbound_port=0, **AT_HOME)
-    assert snapshot(nodes, edge, flow=flow).tunnels == Tunnels(permits=(attrs.evolve(permit, ports=()),))
+    assert snapshot(nodes, edge, flow=flow).tunnels.permits == (attrs.evolve(permit, ports=()),)
 
 
 async def test_another_identity_cannot_have_the_same_address(nodes):
@@ -130,7 +130,7 @@ async def test_the_calls_of_the_sidecar_take_the_tunnel_only_to_the_mesh(nodes):
     home, _, edge = register(nodes, **AT_HOME), db(nodes), gateway(nodes, tunnel_host="vps.example.com")
     own = snapshot(nodes, home, OUTSIDE)
     identity = f"spiffe://{DOMAIN}/ns/istio-system/sa/edge"
-    assert own.tunnels == Tunnels((TunnelGateway(identity, "vps.example.com", 15009, "10.0.0.1", 15009),))
+    assert own.tunnels == Tunnels((TunnelGateway(identity, "vps.example.com", 15009, "10.0.0.1", 15009, "10.0.0.1"),))
     assert [(each.host, each.via) for each in endpoints(own, DB)] == [("10.0.0.5", VIA)]
     assert [each.via for each in endpoints(own, "outbound|80||example.test")] == [None]
     relayed = [each for each in snapshot(nodes, edge, OUTSIDE).endpoints if each.cluster.startswith("outbound_.")]

@@ -75,7 +75,7 @@ def tunnel_documents(workloads: Sequence[Workload]) -> tuple[Document, ...]:
 
 def _gateway(workload: Workload) -> TunnelGateway:
     host, port = workload.registration.tunnel_host, workload.registration.tunnel_port
-    return TunnelGateway(_identity_path(workload), host, port, workload.address, port)
+    return TunnelGateway(_identity_path(workload), host, port, workload.address, port, workload.node)
 
 
 def _permit(workload: Workload) -> TunnelPermit:
