@@ -43,6 +43,8 @@ services:
       # On a slow machine, `up --wait` would fail.
       start_period: 5m
     environment:
+      # Commands such as `meshd apply` write here, so that ./mesh has only your own files.
+      MESHD_CONTROL_APPLIED: /var/lib/meshd/applied
       MESHD_CONTROL_DOCKER_NODES: "*"
       MESHD_CONTROL_ACME: ${MESHD_ACME:-}
       MESHD_CONTROL_ACME_DNS: ${MESHD_ACME_DNS:-}

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import sys
 import time
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from functools import partial
 from pathlib import Path
 from typing import Annotated, NamedTuple
@@ -40,6 +40,7 @@ from meshd.cli.sudo import acting_as, create_home, find_systemd_user
 from meshd.config.documents.input import STDIN
 from meshd.control.kubernetes.admission.service_name import ServiceAddress
 from meshd.control.state.names import SIGNING_ROOT
+from meshd.control.store.layout import Layout
 from meshd.disk import bounded, files
 from meshd.errors import UNUSABLE, ConfigError, StartError
 from meshd.streams import require_delivery
@@ -89,7 +90,12 @@ class LocationFlags(NamedTuple):
             create_home(user)
         with acting_as(user) if user else nullcontext():
             state = self.state or default_state(is_named=is_named)
-            location = location or read_location(state)
+            if location is None:
+                location = read_location(state)
+            elif location.is_directory:
+                # --store is the way out of a damaged note.
+                with suppress(ConfigError, OSError):
+                    location = location.with_applied_of(read_location(state))
         if user is not None:
             return Installation(state, location, Path("/"), partial(acting_as, user))
         if location is None and self.state is None and belongs_to_systemd():
@@ -256,7 +262,10 @@ def describe(archive: Backup) -> str:
     else:
         parts.append("no state of a control plane")
     if archive.location is not None:
-        parts.insert(1, f"{format_count(len(archive.store), 'file')} of configuration")
+        configuration = f"{format_count(len(archive.store), 'file')} of configuration"
+        if applied := sum(map(Layout(archive.location.store, archive.location.applied).is_separate, archive.store)):
+            configuration += f" ({applied} from commands)"
+        parts.insert(1, configuration)
     return f"{', '.join(parts)} (meshd {archive.release}, {format_time(archive.time)})"
 
 
@@ -343,7 +352,7 @@ def _choose_target(archive: Backup, place: LocationFlags) -> Installation:
             raise StartError("this backup has only settings of the systemd units: install meshd, and use sudo")
         return attrs.evolve(installation, location=None)
     if installation.location is not None:
-        return installation
+        return attrs.evolve(installation, location=installation.location.with_applied_of(archive.location))
     # With another state directory, or another kubeconfig, the store of the backup may belong to a running mesh.
     if place.state is not None or is_kubernetes(archive.location.store):
         raise typer.BadParameter(

@@ -190,6 +190,16 @@ class SourceFlags(NamedTuple):
             "watches it for changes.",
         ),
     ]
+    applied: Annotated[
+        Path | None,
+        parsers.directory_option(
+            "--applied",
+            readable=False,
+            help="Let commands such as `meshd apply` write to this directory, and never to that of --store. meshd "
+            "reads both, and the files of --store take precedence.",
+            show_default="the directory `applied` in the store",
+        ),
+    ] = None
     registry: Annotated[
         list[RegistryUrl] | None,
         typer.Option(
@@ -492,6 +502,7 @@ def control(
     _check_state_flags(sources.store, mesh)
     settings = ControlSettings(
         store=sources.store,
+        applied=sources.applied and sources.applied.absolute(),
         registries=tuple(sources.registry or ()),
         **shared.other_flags(listeners),
         **shared.other_flags(admission, "proxy_pull_secret", "secret_reader"),
@@ -510,6 +521,8 @@ def control(
         notify=notify.settings(),
         logging=shared.logging_of(log_format, log_level),
     )
+    if settings.applied is not None and str(settings.store).startswith(("kubernetes:", "etcd:")):
+        raise typer.BadParameter("it needs a directory in --store", param_hint="--applied")
     if settings.secret_rbac and not str(settings.store).startswith("kubernetes:"):
         raise typer.BadParameter("it needs --store kubernetes://", param_hint="--secret-rbac")
     if settings.secret_readers and not settings.secret_rbac:

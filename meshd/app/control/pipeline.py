@@ -430,7 +430,7 @@ class ConfigPipeline:
         deps = ChangeDependencies(
             writable=store.writable,
             content=store.content,
-            name_of=store.name_of,
+            layout=store.layout,
             notes=store.notes,
             documents=lambda: self._analysis.merged.documents,
             analyze=self._findings_of_change,

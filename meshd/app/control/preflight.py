@@ -15,6 +15,7 @@ from meshd.app.control.backup.location import Location, write_location
 from meshd.app.control.kubernetes.store import is_kubernetes
 from meshd.app.control.settings import ControlSettings
 from meshd.app.control.store_url import check_store, is_etcd, is_lost_store
+from meshd.config.yaml.namespaces import PREFIX, namespace_below
 from meshd.control import discovery
 from meshd.control.state.names import SIGNING_ROOT
 from meshd.disk import files
@@ -56,11 +57,13 @@ def usable_directories(settings: ControlSettings, state: Path, *, reads_store: b
         check_state_directory(state)
     except ConfigError as error:
         raise StartError(f"the state directory cannot be used (--state DIR selects another one): {error}") from error
+    if settings.applied is not None:
+        _prepare_applied(settings.applied, settings.store, state)
     if not settings.advertise_locally:
         yield
         return
     if reads_store:
-        write_location(state, Location(settings.store, settings.state_secret or settings.state_key))
+        write_location(state, Location(settings.store, settings.state_secret or settings.state_key, settings.applied))
     # Other locks of the state directory itself are held only for moments, and would wait for this one.
     locked = {state: state / LOCK_FILE}
     if store is not None and not store.samefile(state):
@@ -69,6 +72,20 @@ def usable_directories(settings: ControlSettings, state: Path, *, reads_store: b
         if others:
             _warn_about_others(others, discovery.runtime_directory(os.environ))
         yield
+
+
+def _prepare_applied(applied: Path, store: Path, state: Path) -> None:
+    """Create it for this user only, because it may get Secrets."""
+    # A restore replaces the state directory, and a store would read the files under other names.
+    for flag, other in (("--store", store.resolve()), ("--state", state.resolve())):
+        if applied.resolve().is_relative_to(other) or other.is_relative_to(applied.resolve()):
+            raise StartError(f"--applied {applied}: choose a directory that does not overlap with {flag} {other}")
+    if (namespace := namespace_below(str(applied))) is not None:
+        raise StartError(f"--applied {applied}: choose a directory outside {PREFIX}{namespace}")
+    try:
+        files.ensure_directory(applied)
+    except ConfigError as error:
+        raise StartError(f"the directory of --applied cannot be used: {error}") from error
 
 
 def check_state_directory(state: Path) -> None:

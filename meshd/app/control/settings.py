@@ -66,6 +66,8 @@ class ControlSettings:
     """``state`` None means ``control`` in the user's state directory. ``ca`` None creates a root there."""
 
     store: Path
+    applied: Path | None = None
+    """The absolute path of the directory that commands write to, if it is outside the store."""
     is_store_optional: bool = False
     """Whether a missing directory counts as an empty store. Only for development: a lost store then loses its policies."""
     registries: tuple[RegistryUrl, ...] = ()

@@ -42,6 +42,7 @@ from meshd.control.store.apply import ValidatingStore
 from meshd.control.store.directory import WritableDirectory
 from meshd.control.store.etcd import EtcdStore
 from meshd.control.store.history import History, HistoryStorage, VersionHistory
+from meshd.control.store.layout import Layout
 from meshd.control.store.plan import RecordingMemory, StoreContent, WritableStore
 from meshd.control.store.replaced import HIDDEN_REPLACED_FILES, ReplacedFiles
 from meshd.disk import files as disk_files
@@ -85,8 +86,7 @@ class OpenStore:
     """None unless the state directory had another store before."""
     route_hold: RouteHold = attrs.field(factory=RouteHold, kw_only=True)
     # Only a directory has the other fields.
-    name_of: Callable[[str], str] = str
-    """Converts the file of an origin to the name of a text."""
+    layout: Layout | None = None
     notes: Callable[[], tuple[Finding, ...]] = tuple
     """Returns what the store has to say about its last write."""
     read_written: Callable[[], None] | None = None
@@ -114,15 +114,21 @@ def open_store(
     if (namespace := namespace_below(str(settings.store))) is not None:
         # The history and backups have only the paths within the store.
         raise StartError(f"--store {settings.store}: name the directory that contains {PREFIX}{namespace}")
+    return _open_directory(settings, state, deps)
+
+
+def _open_directory(settings: ControlSettings, state: Path, deps: ProcessDependencies) -> OpenStore:
+    layout = Layout(settings.store, settings.applied)
     history = History(state / "history", "--mesh-config")
     copies = settings.replaced_files or state / HIDDEN_REPLACED_FILES
     replaced = ReplacedFiles(copies, lambda: history.recorded, deps.wall_clock)
-    folder = WritableDirectory(settings.store, state, deps.work, keep_replaced=replaced.keep)
+    folder = WritableDirectory(layout, state, deps.work, keep_replaced=replaced.keep)
     last_valid = LastValidResourceStore(state / "last-good")
-    memory = RecordingMemory(last_valid, folder.name_of, history.keep_texts)
-    loader = Loader(without_certificate=settings.without_certificate, on_bug=report_resource_bug)
+    memory = RecordingMemory(last_valid, layout.name_of, history.keep_texts)
+    applied = None if layout.separate is None else f"{layout.separate}/"
+    loader = Loader(without_certificate=settings.without_certificate, on_bug=report_resource_bug, applied=applied)
     store = DirectoryStore(
-        [settings.store], loader, wall_clock=deps.wall_clock, name=FILES, optional=settings.is_store_optional
+        layout.directories, loader, wall_clock=deps.wall_clock, name=FILES, optional=settings.is_store_optional
     )
     # Unlike ``trio.current_time``, this also works in a thread.
     clock = trio.lowlevel.current_clock().current_time
@@ -131,7 +137,7 @@ def open_store(
     saved.load()
     files = FileSource(
         with_settings_of(folder.reading(reader), settings.mesh, clock),
-        lambda: make_watcher([str(settings.store)]),
+        lambda: make_watcher(store.paths),
         run_sync=deps.work,
         after=saved.save,
         directory=store,
@@ -143,8 +149,8 @@ def open_store(
         files,
         lambda: memory.content,
         folder,
-        change=_find_change(last_valid, (str(settings.store.absolute()),), state, loader),
-        name_of=folder.name_of,
+        change=_find_change(last_valid, tuple(str(each.absolute()) for each in layout.directories), state, loader),
+        layout=layout,
         notes=lambda: replaced.notes,
         read_written=lambda: files.refresh(folder.written),
         pending=lambda: files.pending,

@@ -12,7 +12,14 @@ from typing import Any, Final
 import attrs
 
 from meshd.config.kinds.fields import Map, freeze, look_up
-from meshd.config.kinds.mesh.installation import is_for_mesh, overlay, read_settings, written_path, written_settings
+from meshd.config.kinds.mesh.installation import (
+    INSTALLATION,
+    is_for_mesh,
+    overlay,
+    read_settings,
+    written_path,
+    written_settings,
+)
 from meshd.config.kinds.mesh.reader import NAME, NAMESPACE
 from meshd.config.kinds.problems import KIND_NOT_SUPPORTED, info, warning
 from meshd.config.kinds.registry import CORE
@@ -43,6 +50,14 @@ def choose_settings(
     for_mesh = [each for each in with_settings if is_for_mesh(each)]
     wrong_namespace = f"the IstioOperator is not in the root namespace: move it to {NAMESPACE}"
     findings = [_unused_finding(each, wrong_namespace) for each in with_settings if not is_for_mesh(each)]
+    if written := [each for each in for_mesh if not each.is_applied]:
+        reason = f"your file has the settings of the mesh ({written[0].origin}): put them there"
+        findings += (_unused_finding(each, reason) for each in for_mesh if each.is_applied)
+        for_mesh = written
+        if config_map is not None and config_map.is_applied:
+            problem = warning((), f"these settings have no effect, because {reason}", code=KIND_NOT_SUPPORTED)
+            findings.append(problem_finding(problem, config_map))
+            has_config_map, config_map = False, None
     if has_config_map and not _is_networks_file(config_map):
         return None, (*findings, *(_overridden_finding(each, config_map) for each in for_mesh))
     different = list(
@@ -67,6 +82,17 @@ def choose_settings(
         )
         return None, (*findings, _unused_finding(chosen, reason))
     return _config_map(chosen, config_map), tuple(findings)
+
+
+def has_mesh_settings(document: Document) -> bool:
+    """Whether it is one of the resources of which only one can have the settings of the mesh."""
+    if document.key == SETTINGS_KEY:
+        return True
+    return (
+        (document.key.group, document.kind) == INSTALLATION
+        and is_for_mesh(document)
+        and bool(written_settings(document))
+    )
 
 
 def _is_networks_file(config_map: Document | None) -> bool:

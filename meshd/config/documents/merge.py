@@ -194,13 +194,14 @@ def _sort_entries(entries: list[Entry]) -> list[Entry]:
     return sorted(entries, key=entry_precedence, reverse=all(entry.rank == REGISTRY_RANK for entry in entries))
 
 
-def entry_precedence(entry: Entry) -> tuple[bool, float, str, str]:
+def entry_precedence(entry: Entry) -> tuple[bool, float, bool, str, str]:
     """A sort key: the entry that counts is last.
 
     It was created last, or ``kubectl apply`` would apply it last because of its file name.
     """
     assert entry.document is not None
-    return (not entry.document.stands_in, entry.rank, entry.document.creation_timestamp, entry.file)
+    document = entry.document
+    return (not document.stands_in, entry.rank, not document.is_applied, document.creation_timestamp, entry.file)
 
 
 def _priority_reason(loser: Entry, winner: Entry) -> str:
@@ -208,6 +209,7 @@ def _priority_reason(loser: Entry, winner: Entry) -> str:
     reasons = (
         "is valid",
         "was added later",
+        "is one of your files",
         "has the later creationTimestamp",
         "has the later file name",
     )
@@ -218,13 +220,21 @@ def _priority_reason(loser: Entry, winner: Entry) -> str:
 def _duplicate_finding(loser: Entry, winner: Entry, reason: str) -> Finding:
     assert loser.document is not None
     assert winner.document is not None
+    hint = "remove one of them"
+    if loser.document.is_applied:
+        hint = f"this copy would return without that file, so remove it with `{_delete_command(loser.document)}`"
     return Finding(
         DEFINED_TWICE,
         Level.WARNING,
-        f"this object is also defined in {winner.document.origin}, which {reason} and takes precedence; remove one of them",
+        f"this object is also defined in {winner.document.origin}, which {reason} and takes precedence; {hint}",
         str(loser.key),
         loser.document.origin,
     )
+
+
+def _delete_command(document: Document) -> str:
+    namespace = f" -n {document.namespace}" if document.namespace else ""
+    return f"meshd delete {document.kind} {document.name}{namespace} --force"
 
 
 def _last_good_finding(invalid: Entry, last: Entry) -> Finding:

@@ -31,6 +31,8 @@ DEFAULTS_FILE = "meshd up"
 """The same for the default resources of that command."""
 GENERATED_AGE = "~~"
 """In place of a creation time, it sorts after every object that a user wrote."""
+_APPLIED_AGE = "~applied"
+"""It sorts after the objects of the user's files, and before the generated ones."""
 
 
 @attrs.frozen(cache_hash=True)
@@ -76,6 +78,8 @@ class Document:
     """The same object in other clusters."""
     derived: bool = False
     """Whether meshd created the object from another one (``documents/installation.py``)."""
+    is_applied: bool = False
+    """Whether it is in the directory of ``--applied``. The user's files then take precedence over it."""
 
     @classmethod
     def of(cls, resource: object, name: str, *, namespace: str = DEFAULT_NAMESPACE, **others: Any) -> Document:
@@ -130,7 +134,11 @@ class Document:
 
         Istio sorts objects of equal age in the same way. Generated objects come last, so written ones have priority.
         """
-        age = GENERATED_AGE if self.generator else self.creation_timestamp or "~"
+        age = self.creation_timestamp or "~"
+        if self.generator:
+            age = GENERATED_AGE
+        elif self.is_applied and PUBLISHED_ANNOTATION not in self.annotations:
+            age = _APPLIED_AGE
         return (age, self.name, self.namespace)
 
     def __str__(self) -> str:

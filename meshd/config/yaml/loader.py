@@ -242,6 +242,7 @@ class Loader:
         without_certificate: The level of the finding for a server of a Gateway that names no certificate. None if the
             process orders such certificates itself (``--acme``).
         on_bug: Gets an unexpected exception and the name of its resource, which is then invalid. None: it is raised.
+        applied: The beginning of the names of the files whose documents are ``is_applied``; None if there are none.
     """
 
     def __init__(
@@ -251,8 +252,10 @@ class Loader:
         namespace: str = DEFAULT_NAMESPACE,
         without_certificate: Level | None = Level.ERROR,
         on_bug: Callable[[Exception, str], None] | None = None,
+        applied: str | None = None,
     ) -> None:
         self._on_bug = on_bug
+        self.applied = applied
         self.limits = limits
         self.without_certificate = without_certificate
         self.namespace = namespace
@@ -468,6 +471,7 @@ class Loader:
                 status_of(kind, value),
                 marks,
                 generation=metadata.generation,
+                is_applied=self.applied is not None and origin.file.startswith(self.applied),
             )
             if resource is None or any_error(problems):
                 without_resource = attrs.evolve(document, resource=None)

@@ -58,6 +58,8 @@ class ReaderRecord:
     volumes: tuple[tuple[str, Volume], ...] = ()
     held_since: float = 0.0
     """``Hold.since``; 0 if no protection is unreadable."""
+    applied: str = ""
+    """The directory of ``--applied``. It is not among the ``roots``, because a store stays the same when it gets one."""
 
 
 class _Index:

@@ -72,6 +72,8 @@ def previous_roots(
 
     # The list of etcd's servers changes over time.
     is_same = not set(roots).isdisjoint(own)
+    if is_same and record.applied not in ("", *own):
+        return (f"{roots[0]} with --applied {record.applied}",)
     return () if is_same or not (versions or has_etcd_mark) else roots
 
 

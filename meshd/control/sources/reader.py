@@ -70,7 +70,8 @@ class FileReader:
         self._memory = memory
         self._last_good = last_good or memory
         self._accept_flags = accept_flags
-        self._roots = tuple(str(Path(path).absolute()) for path in store.paths)
+        self._applied = (store.loader.applied or "").removesuffix("/")
+        self._roots = tuple(str(Path(path).absolute()) for path in store.paths if path != self._applied)
         self._state = start(Tree(), (), {}, Tree())
         self._result = SourceSet(self.name)
         self.route_hold = RouteHold()
@@ -171,7 +172,7 @@ class FileReader:
         result = attrs.evolve(sources, findings=tuple(findings), kept=reading.kept, stale=stale or sources.stale)
         if self._memory is not None and reading.identities is not self._state.published.identities:
             volumes = tuple((path, Volume(identity)) for path, identity in sorted(reading.identities.items()))
-            self._memory.record = ReaderRecord(self._roots, volumes)
+            self._memory.record = ReaderRecord(self._roots, volumes, applied=self._applied)
         result = self._hold_routes(result)
         if self._last_good is None:
             return result

@@ -10,6 +10,7 @@ from typing import Final, Protocol
 import attrs
 import trio
 
+from meshd.config.documents.installation import has_mesh_settings
 from meshd.config.documents.source import Pending, Place, downgrade_foreign_file_findings
 from meshd.config.documents.text import WrittenResource, stamp_of
 from meshd.config.documents.version import pause_after_move
@@ -24,6 +25,7 @@ from meshd.control.sources.sidecars.site_ports import follow_services
 from meshd.control.sources.sidecars.workloads import restore_generated_services
 from meshd.control.store.changes import AnnouncedChange, Change
 from meshd.control.store.history import VersionHistory
+from meshd.control.store.layout import APPLIED_PREFIX, Layout
 from meshd.control.store.outcome import deviations, outcome_of, version_after
 from meshd.control.store.parsed import ParsedTexts
 from meshd.control.store.plan import (
@@ -123,7 +125,8 @@ class ChangeDependencies:
     writable: WritableStore | None
     """The store to write to. None: it is read-only."""
     content: Callable[[], StoreContent]
-    name_of: Callable[[str], str]
+    layout: Layout | None
+    """None unless the store is a directory."""
     documents: Callable[[], Sequence[Document]]
     """Returns all resources in force."""
     analyze: Callable[[tuple[Document, ...], tuple[Document, ...]], tuple[Finding, ...]]
@@ -163,6 +166,19 @@ class ChangeDependencies:
     """``FileReader.drop``."""
     notes: Callable[[], tuple[Finding, ...]]
     """Returns what the store has to say about its last write."""
+
+    @property
+    def has_separate_directory(self) -> bool:
+        """Whether commands write only to the directory of ``--applied``."""
+        return self.layout is not None and self.layout.separate is not None
+
+    def name_of(self, file: str) -> str:
+        """Convert the file of an origin to the name of a text."""
+        return file if self.layout is None else self.layout.name_of(file)
+
+    def is_writable(self, name: str) -> bool:
+        """Whether commands may change a text."""
+        return self.layout is None or self.layout.is_writable(name)
 
     def read_text(self, name: str) -> bytes | None:
         """Read a text of the store. Return None if it does not exist, or the store has no texts."""
@@ -359,7 +375,8 @@ class ConfigurationChanger:
         self, texts: Sequence[SentText], namespace: str
     ) -> tuple[tuple[WrittenResource, ...], tuple[Finding, ...]]:
         """Return the resources of a request, and the findings about invalid parts."""
-        loader = Loader(namespace=namespace, without_certificate=self.deps.without_certificate)
+        applied = "" if self.deps.has_separate_directory else None
+        loader = Loader(namespace=namespace, without_certificate=self.deps.without_certificate, applied=applied)
         wanted: list[WrittenResource] = []
         findings: list[Finding] = []
         for text in texts:
@@ -457,17 +474,21 @@ class ConfigurationChanger:
         deleted = {name for change in changes for action, name in change.objects if action == Action.DELETED}
         # A change lists only its first resources, but all its texts.
         removed = {name for change in changes for name, (_, after) in change.texts.items() if not after}
+        applied = f"{APPLIED_PREFIX}/" if self.deps.has_separate_directory else None
         return StoreView(
             attrs.evolve(content, entries=entries),
             place_of,
             self.deps.name_of,
             store.read_text,
-            loader=Loader(without_certificate=self.deps.without_certificate, on_bug=report_resource_bug),
+            loader=Loader(
+                without_certificate=self.deps.without_certificate, on_bug=report_resource_bug, applied=applied
+            ),
             in_force=by_text(documents),
             last_valid=by_text((*definitions, *documents)),
             registered=lambda key: stamp_of(registered[key]) if key in registered else "",
             was_deleted=lambda key: str(key) in deleted or place_of(key) in removed,
             cache=self.cache,
+            is_writable=self.deps.is_writable,
         )
 
     async def _change(
@@ -540,6 +561,7 @@ class ConfigurationChanger:
         if self.deps.writable is None:
             # The dry run of a cluster returns the resulting objects.
             return ()
+        self._check_settings(plan)
         outcome = outcome_of(plan, present)
         if options.version and not options.force:
             changed = {each.key for name in plan.texts for each in present.in_force.get(name, ())}
@@ -557,6 +579,18 @@ class ConfigurationChanger:
             Finding(DEFINED_TWICE, Level.ERROR, message, str(each.key), each.origin)
             for each in deviations(plan, outcome)
         )
+
+    def _check_settings(self, plan: Plan) -> None:
+        """Refuse settings of the mesh that would have no effect, because a file has them under another name."""
+        written = (step.after.entry.document for step in plan.steps if step.after and step.name in plan.texts)
+        for document in written:
+            if document is None or not (document.is_applied and has_mesh_settings(document)):
+                continue
+            for other in self.deps.definitions():
+                if not other.is_applied and other.key != document.key and has_mesh_settings(other):
+                    origin = self.deps.name_of(str(other.origin))
+                    reason = f"the settings of the mesh are written by hand at {origin}: change them there"
+                    raise ChangeNotPossible("by_hand", [reason])
 
     async def _dry_run(self, plan: Plan, options: ChangeOptions) -> DryRunResult:
         """Let the store validate the plan, if it can."""

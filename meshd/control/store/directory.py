@@ -29,8 +29,9 @@ from meshd.config.documents.directory import is_below
 from meshd.config.documents.source import SourceSet
 from meshd.control.sources.files import Store
 from meshd.control.sources.reader import FileReader
+from meshd.control.store.layout import Layout
 from meshd.control.store.modes import close_files, make_directories, write_staged
-from meshd.control.store.plan import APPLIED_PREFIX, ConcurrentChange, NotWritable, digest_of
+from meshd.control.store.plan import ConcurrentChange, NotWritable, digest_of
 from meshd.disk import bounded, files
 from meshd.errors import describe_os_error
 from meshd.net.abc import Work
@@ -73,7 +74,7 @@ class WritableDirectory:
     ``state``: a private directory for the journal of an unfinished change.
     """
 
-    root: Path
+    layout: Layout
     state: Path
     work: Work
     """Runs blocking functions in a thread."""
@@ -89,9 +90,10 @@ class WritableDirectory:
     _is_undoing: bool = attrs.field(default=False, init=False)
     _unconfirmed: Sequence[Move] = attrs.field(default=(), init=False)
 
-    def name_of(self, file: str) -> str:
-        """Return the name of a file in the directory."""
-        return file.removeprefix(f"{self.root}/")
+    @property
+    def root(self) -> Path:
+        """The directory of ``--store``."""
+        return self.layout.root
 
     def reading(self, reader: FileReader) -> Store:
         """Return the same directory as a store to read from."""
@@ -109,18 +111,18 @@ class WritableDirectory:
             self._finish_journal()
             if not self._swept:
                 # Remove the staged files of an earlier process that ended before it wrote the journal.
-                for path, below, _ in os.walk(self.root):
+                for path, below, _ in os.walk(self.layout.separate or self.root):
                     below[:] = [name for name in below if not name.startswith(".")]
                     files.delete_unfinished_files(Path(path))
-                close_files(self.root / APPLIED_PREFIX, self.root)
+                close_files(self.layout.applied, self.layout.separate or self.root)
                 self._swept = True
             yield
 
     def read_text(self, name: str) -> bytes | None:
-        return files.read(self.root / name, limit=MAX_FILE_SIZE)
+        return files.read(self.layout.path_of(name), limit=MAX_FILE_SIZE)
 
     async def replace(self, texts: Mapping[str, bytes | None], expected: Mapping[str, str]) -> None:
-        self.written = tuple(str(self.root.absolute() / name) for name in texts)
+        self.written = tuple(str(self.layout.path_of(name).absolute()) for name in texts)
         await self.work(partial(self._replace, texts, expected))
 
     async def revert(self) -> None:
@@ -155,7 +157,7 @@ class WritableDirectory:
                     )
 
     def _replace(self, texts: Mapping[str, bytes | None], expected: Mapping[str, str]) -> None:
-        digests = {str(self.root / name): digest_of(text) for name, text in texts.items()}
+        digests = {str(self.layout.path_of(name)): digest_of(text) for name, text in texts.items()}
         with self._lock:
             if self._reader is not None and any(is_below(path, self._reader.lost_directories) for path in digests):
                 raise NotWritable(
@@ -173,7 +175,9 @@ class WritableDirectory:
                 self.keep_replaced({name: old for name in texts if (old := self.read_text(name)) is not None})
                 self._commit(texts, expected)
             except OSError as error:
-                raise NotWritable(_write_error_message(self.root, error)) from error
+                raise NotWritable(
+                    _write_error_message(self.layout.directory_of(min(texts, default="")), error)
+                ) from error
             if self._reader is not None:
                 self._reader.note_written(digests)
 
@@ -181,7 +185,7 @@ class WritableDirectory:
         moves: list[Move] = []
         try:
             for file, (name, text) in {self.file_of(*each): each for each in texts.items()}.items():
-                moves.append(_stage(file, text, expected.get(name, ""), self.root))
+                moves.append(_stage(file, text, expected.get(name, ""), self.layout.directory_of(name)))
             # The content of a link must be compared before its target changes.
             moves.sort(key=lambda move: -_link_depth(Path(move.file)))
             self._write_journal(moves)
@@ -205,11 +209,11 @@ class WritableDirectory:
 
     def file_of(self, name: str, text: bytes | None) -> Path:
         """Return the file to replace or delete. A new text goes to the target of a link, but only the link is deleted."""
-        path = self.root / name
+        path = self.layout.path_of(name)
         if text is not None:
             return Path(os.path.realpath(path))
         file = Path(os.path.realpath(path.parent), path.name)
-        if not any(file.is_relative_to(os.path.realpath(each)) for each in (self.root, self.root / APPLIED_PREFIX)):
+        if not any(file.is_relative_to(os.path.realpath(each)) for each in (self.root, self.layout.applied)):
             raise NotWritable(
                 f"nothing was changed, because {name} is {file}, and meshd deletes no file outside the store: remove "
                 "this file or the link to its directory, then try again"
@@ -265,7 +269,7 @@ class WritableDirectory:
         for move in moves:
             _remove_hidden(move.staged)
             _remove_hidden(move.saved)
-        _remove_empty_directories(self.root / APPLIED_PREFIX)
+        _remove_empty_directories(self.layout)
 
 
 @attrs.frozen
@@ -350,7 +354,10 @@ def _write_error_message(root: Path, error: OSError) -> str:
         # systemd makes only the directory writable that exists at the start of the unit.
         message += ". If it was replaced under systemd, restart the control plane"
     if error.errno in (errno.EROFS, errno.EACCES, errno.EPERM):
-        return f"{message}. Change its files at their source, or give the control plane's user write access to the directory"
+        return (
+            f"{message}. Change its files at their source, give the control plane's user write access to the "
+            "directory, or start it with --applied DIR"
+        )
     if error.errno in (errno.ENOSPC, errno.EDQUOT):
         return f"{message}. Free space on its disk, then try again"
     return message
@@ -363,7 +370,9 @@ def _remove_hidden(path: str) -> None:
             Path(path).unlink()
 
 
-def _remove_empty_directories(directory: Path) -> None:
-    for path, _, _ in os.walk(directory, topdown=False):
-        with contextlib.suppress(OSError):
-            Path(path).rmdir()
+def _remove_empty_directories(layout: Layout) -> None:
+    for path, _, _ in os.walk(layout.applied, topdown=False):
+        # A directory that is read by its own name would count as lost.
+        if Path(path) not in layout.directories:
+            with contextlib.suppress(OSError):
+                Path(path).rmdir()

@@ -76,7 +76,8 @@ class ParsedTexts:
 
     def read(self, loader: Loader, text: bytes | str, name: str, lines_before: int = 0) -> Parsed:
         """Return the result of ``read_written``."""
-        key = (loader.namespace, loader.without_certificate, loader.limits, name, lines_before, type(text), text)
+        settings = (loader.namespace, loader.without_certificate, loader.limits, loader.applied)
+        key = (settings, name, lines_before, type(text), text)
         return self._parsed.get(key, lambda: read_written(loader, text, name, lines_before), lambda _: len(text))
 
     def parts(self, text: bytes, digest: str) -> Sequence[Part]:

@@ -33,6 +33,7 @@ from meshd.config.kinds.registry import CORE, FOREIGN_KINDS
 from meshd.config.yaml.document import Document, Key, Origin
 from meshd.config.yaml.loader import Loader
 from meshd.config.yaml.writer import to_yaml
+from meshd.control.store.layout import APPLIED_PREFIX
 from meshd.control.store.parsed import Parsed, ParsedTexts, Part, part_at
 from meshd.errors import MeshdError
 from meshd.grouping import grouped
@@ -40,8 +41,6 @@ from meshd.incremental.persistent import SortedMap, changed_keys
 
 ABSENT_DIGEST: Final = ""
 """The digest of a text that does not exist."""
-APPLIED_PREFIX: Final = "applied"
-"""The first part of the names of applied resources' texts. In a directory store it is a directory."""
 
 MAX_LISTED_REASONS: Final = 10
 """The highest number of reasons in one error message."""
@@ -232,6 +231,8 @@ class StoreView:
     last_valid: Mapping[str, Sequence[Document]] = attrs.field(factory=dict)
     """The same, with the overridden definitions. They take effect when the overriding one is removed."""
     cache: ParsedTexts = attrs.field(factory=ParsedTexts)
+    is_writable: Callable[[str], bool] = lambda _name: True
+    """Whether commands may change a text."""
     expected: dict[str, str] = attrs.field(factory=dict, init=False)
     _texts: dict[str, bytes | None] = attrs.field(factory=dict, init=False)
     _parsed: dict[tuple[str, bytes], Parsed] = attrs.field(factory=dict, init=False)
@@ -468,7 +469,13 @@ def plan_delete(
 
 
 def plan_texts(texts: Mapping[str, bytes | None], present: StoreView) -> Plan:
-    """Plan to restore whole texts. Texts with equal resources stay as they are, with their comments."""
+    """Plan to restore whole texts. Texts with equal resources stay as they are, with their comments.
+
+    Raises:
+        ChangeNotPossible: a resource of a file that commands may not change would be different.
+    """
+    _check_unchanged({name: text for name, text in texts.items() if not present.is_writable(name)}, present)
+    texts = {name: text for name, text in texts.items() if present.is_writable(name)}
     # An empty file counts as one that a program has just begun to write.
     changed = {
         name: b"\n" if text == b"" else text for name, text in texts.items() if _must_restore(name, text, present)
@@ -500,6 +507,19 @@ def plan_texts(texts: Mapping[str, bytes | None], present: StoreView) -> Plan:
             name = in_force.get(key, old.origin.file if old else "")
             steps.append(Step(key, Action.DELETED if name in changed else Action.UNCHANGED, name, old))
     return Plan(tuple(steps), changed, present.expected_for(changed))
+
+
+def _check_unchanged(texts: Mapping[str, bytes | None], present: StoreView) -> None:
+    """Compare the resources of all these texts together, because one may only have moved."""
+    now = _by_key(each for name in texts for each in present.objects(name))
+    then = _by_key(each for name, text in texts.items() for each in present.parse(name, text)[0])
+    reasons = []
+    for key in sorted({*now, *then}, key=str):
+        if action_of(then.get(key), now.get(key)) is not Action.UNCHANGED:
+            file = (now.get(key) or then[key]).origin.file
+            reasons.append(f"{key} has changed in {file}, which no command writes: restore that file yourself first")
+    if reasons:
+        raise ChangeNotPossible("by_hand", reasons)
 
 
 def _must_restore(name: str, text: bytes | None, present: StoreView) -> bool:

@@ -17,7 +17,8 @@ from meshd.config.model.discovery.endpoints import ENDPOINT_KINDS
 from meshd.config.model.findings import COPIES_KEPT, Finding
 from meshd.config.yaml.document import Origin
 from meshd.control.store.changes import Change, ConfigurationHistory
-from meshd.control.store.plan import APPLIED_PREFIX, NotWritable, digest_of
+from meshd.control.store.layout import APPLIED_PREFIX
+from meshd.control.store.plan import NotWritable, digest_of
 from meshd.disk.copies import keep_copies
 from meshd.errors import DirectoryError
 from meshd.text import first_names

@@ -30,6 +30,7 @@ from meshd.control.store.apply import (
 )
 from meshd.control.store.changes import Change, ConfigurationHistory
 from meshd.control.store.history import History, VersionHistory
+from meshd.control.store.layout import Layout
 from meshd.control.store.plan import (
     ChangeNotPossible,
     NotWritable,
@@ -79,7 +80,7 @@ def changer_for(store: FakeKeeper, directory: Path, audit: list[str]) -> Configu
     deps = ChangeDependencies(
         writable=None,
         content=StoreContent,
-        name_of=str,
+        layout=None,
         documents=lambda: (),
         analyze=lambda _before, _after: (),
         refresh=lambda: None,
@@ -188,7 +189,7 @@ def document_of(name, file):
 def changer_of_files(directory, **dependencies):
     """Its files are in /store, and cannot be read."""
     changer = changer_for(FakeKeeper(), directory, [])
-    defaults = {"writable": FakeKeeper(), "validating": None, "name_of": lambda file: file.removeprefix("/store/")}
+    defaults = {"writable": FakeKeeper(), "validating": None, "layout": Layout(Path("/store"))}
     changer.deps = attrs.evolve(changer.deps, **defaults | dependencies)
     return changer
 

@@ -17,6 +17,7 @@ from meshd.config.yaml.document import Key
 from meshd.control.sources.files import inline
 from meshd.control.store import directory as module
 from meshd.control.store.directory import WritableDirectory
+from meshd.control.store.layout import Layout
 from meshd.control.store.plan import ABSENT_DIGEST, ConcurrentChange, NotWritable, digest_of, place_of
 from meshd.disk import files as disk_files
 from tests.support.fakes.disk import record_flushes
@@ -27,7 +28,7 @@ from tests.support.system.programs import needs_linux
 def folder(tmp_path: Path) -> WritableDirectory:
     (tmp_path / "mesh").mkdir()
     (tmp_path / "state").mkdir(mode=0o700)
-    return WritableDirectory(tmp_path / "mesh", tmp_path / "state", inline)
+    return WritableDirectory(Layout(tmp_path / "mesh"), tmp_path / "state", inline)
 
 
 def files(folder: WritableDirectory) -> dict[str, bytes]:
@@ -90,7 +91,7 @@ async def test_a_change_that_was_cut_short_is_ended_by_whoever_comes_next(
     with pytest.raises(KeyboardInterrupt):
         await folder.replace({"a.yaml": b"A", "b.yaml": None, "c.yaml": b"C"}, expected)
     monkeypatch.setattr(module, "_apply_move", real)
-    again = WritableDirectory(folder.root, folder.state, inline)
+    again = WritableDirectory(folder.layout, folder.state, inline)
     with again.unchanging():
         assert files(again) == {"a.yaml": b"A", "c.yaml": b"C"}
     with again.unchanging():
@@ -112,7 +113,7 @@ async def test_a_change_that_was_reported_as_failed_is_never_completed(folder, m
     with pytest.raises(NotWritable):
         await folder.replace({"a.yaml": b"A"}, {"a.yaml": digest_of(b"a")})
     monkeypatch.undo()
-    with (WritableDirectory(folder.root, folder.state, inline) if restarts else folder).unchanging():
+    with (WritableDirectory(folder.layout, folder.state, inline) if restarts else folder).unchanging():
         assert files(folder) == {"a.yaml": b"a"}
 
 
@@ -140,7 +141,7 @@ async def test_who_edits_a_file_before_a_change_is_ended_keeps_what_he_wrote(
         await folder.replace({"a.yaml": b"A", "b.yaml": b"B"}, {"a.yaml": ABSENT_DIGEST, "b.yaml": ABSENT_DIGEST})
     monkeypatch.setattr(module, "_apply_move", real)
     (folder.root / "a.yaml").write_bytes(b"by hand")
-    with WritableDirectory(folder.root, folder.state, inline).unchanging():
+    with WritableDirectory(folder.layout, folder.state, inline).unchanging():
         assert files(folder) == {"a.yaml": b"by hand", "b.yaml": b"B"}
 
 
@@ -206,7 +207,7 @@ async def test_a_change_first_completes_the_previous_one(folder):
     (folder.state / module.JOURNAL).write_text(json.dumps([move]))
     await folder.replace({"b.yaml": b"B"}, {})
     assert files(folder) == {"a.yaml": b"A", "b.yaml": b"B"}
-    assert list(map(folder.name_of, folder.written)) == ["b.yaml"]
+    assert list(map(folder.layout.name_of, folder.written)) == ["b.yaml"]
 
 
 @pytest.mark.parametrize(

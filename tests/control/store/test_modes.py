@@ -10,6 +10,7 @@ import pytest
 
 from meshd.control.sources.files import inline
 from meshd.control.store.directory import WritableDirectory
+from meshd.control.store.layout import Layout
 from meshd.control.store.plan import digest_of
 from tests.support.system.programs import needs_linux
 
@@ -31,7 +32,7 @@ def store():
         for directory in (home / "mesh", home / "state"):
             directory.mkdir()
             directory.chmod(0o777)
-        yield WritableDirectory(home / "mesh", home / "state", inline)
+        yield WritableDirectory(Layout(home / "mesh"), home / "state", inline)
     os.umask(umask)
 
 

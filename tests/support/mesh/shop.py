@@ -44,12 +44,19 @@ class Shop:
     async def apply(self, text: str, operator: Operator = ANNA, **how: Any) -> Any:
         return await self.ask("apply", ChangeRequest((SentText("sent.yaml", text),), **how), operator)
 
+    async def restart(self, **settings: Any) -> None:
+        """Start the control plane again, with other settings. It need not become ready."""
+        changed = attrs.evolve(self.mesh.control.program.settings, **settings)
+        self.mesh.control._make = lambda: control_program.ControlPlane(changed)
+        await self.mesh.control.kill()
+        self.mesh.control.start()
+
     async def said(self) -> str:
         """What the route lets the service say."""
         return (await self.mesh.call("productpage", "GET", "http://reviews:9080/")).headers.get("x-say", "")
 
 
-Open = Callable[[Mesh], Awaitable[Shop]]
+Open = Callable[..., Awaitable[Shop]]
 
 
 @pytest.fixture
@@ -57,14 +64,14 @@ def open_shop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Open:
     store = tmp_path / "store"
     store.mkdir()
 
-    async def open_it(mesh: Mesh) -> Shop:
-        settings = attrs.evolve(mesh.control.program.settings, store=store)
+    async def open_it(mesh: Mesh, **settings: Any) -> Shop:
         monkeypatch.setattr(stores, "make_watcher", lambda _: PollingWatcher())
         monkeypatch.setattr(MemoryStore, "clean", True)
-        monkeypatch.setattr(mesh.control, "_make", lambda: control_program.ControlPlane(settings))
-        await mesh.control.restart()
+        shop = Shop(mesh, store)
+        await shop.restart(store=store, **settings)
+        await mesh.control.ready()
         await mesh.service("reviews")
         await mesh.service("productpage")
-        return Shop(mesh, store)
+        return shop
 
     return open_it

@@ -26,6 +26,7 @@ from meshd.config.yaml.loader import Loader
 from meshd.control.store.changes import AnnouncedChange
 from meshd.control.store.directory import JOURNAL, WritableDirectory
 from meshd.control.store.etcd import MAX_VALUE_SIZE, EtcdStore
+from meshd.control.store.layout import Layout
 from meshd.control.store.plan import digest_of
 from meshd.disk import files
 from meshd.errors import ConfigError
@@ -46,9 +47,9 @@ def _digests(names: Iterable[str], present: Files) -> dict[str, str]:
 
 @attrs.frozen
 class DirectoryConfiguration:
-    """The files of a directory that a control plane reads."""
+    """The files of the directories that a control plane reads."""
 
-    root: Path
+    layout: Layout
     state: Path
     deps: ProcessDependencies
     unreadable: dict[str, str] = attrs.field(factory=dict, init=False)
@@ -57,9 +58,14 @@ class DirectoryConfiguration:
     select = staticmethod(differences)
 
     @property
+    def root(self) -> Path:
+        """The directory of ``--store``."""
+        return self.layout.root
+
+    @property
     def place(self) -> str:
         """The name in messages."""
-        return str(self.root)
+        return " and ".join(map(str, self.layout.directories))
 
     async def read(self) -> Files:
         """A change of several files by `meshd apply` is in the result completely, or not at all."""
@@ -70,34 +76,49 @@ class DirectoryConfiguration:
 
         async def read_once() -> Files | None:
             self.unreadable.clear()
-            contents = read_directory(self.root, is_wanted, self.unreadable)
+            contents = {}
+            for directory in self.layout.directories:
+                unreadable: dict[str, str] = {}
+                for path, text in read_directory(directory, is_wanted, unreadable).items():
+                    contents[self._name_of(directory, path)] = text
+                self.unreadable.update((self._name_of(directory, path), why) for path, why in unreadable.items())
             return None if (self.state / JOURNAL).exists() else contents
 
         return await read_stable(read_once, self.place)
+
+    def _name_of(self, directory: Path, path: str) -> str:
+        return self.layout.name_of(path if directory == self.root else str(directory / path))
 
     @property
     def is_read_only(self) -> bool:
         """Whether it is on a read-only mount, as in Compose. Its files then come from elsewhere, such as Git."""
         return self.root.exists() and bool(os.statvfs(self.root).f_flag & os.ST_RDONLY)
 
-    async def check_writable(self, _changes: Changes) -> list[str]:
-        """Raises ConfigError if the directory is in use or read-only. Unlike a cluster, it postpones no file."""
+    async def check_writable(self, changes: Changes) -> list[str]:
+        """Raises ConfigError if a directory is in use or read-only. Unlike a cluster, it postpones no file."""
         check_unused(self.root, self.root)
-        existing = next(path for path in (self.root, *self.root.absolute().parents) if path.exists())
-        if not os.access(existing, os.W_OK, effective_ids=True):
-            raise ConfigError(f"the store cannot be written: {files.permission_problem(existing)}", origin=self.place)
+        for directory in sorted({self.layout.directory_of(name) for name in changes}):
+            existing = next(path for path in (directory, *directory.absolute().parents) if path.exists())
+            if not os.access(existing, os.W_OK, effective_ids=True):
+                problem = files.permission_problem(existing)
+                raise ConfigError(f"the store cannot be written: {problem}", origin=str(directory))
         return []
 
     def link_targets(self, changes: Changes) -> dict[str, Path]:
         """The files that are written through a link. Raises NotWritable for a deletion outside the store."""
-        directory, root = WritableDirectory(self.root, self.state, self.deps.work), self.root.resolve()
+        directory = WritableDirectory(self.layout, self.state, self.deps.work)
+        real = Layout(self.root.resolve(), self.layout.separate and self.layout.separate.resolve())
         targets = {name: directory.file_of(name, text) for name, text in changes.items()}
-        return {name: file for name, file in targets.items() if file != root / name and changes[name] is not None}
+        return {
+            name: file for name, file in targets.items() if file != real.path_of(name) and changes[name] is not None
+        }
 
     async def write(self, changes: Changes, present: Files, undo_log: UndoLog) -> None:
         """Change all files, or on a full disk none."""
         journal = undo_log.cleanup.enter_context(tempfile.TemporaryDirectory(ignore_cleanup_errors=True))
-        directory = WritableDirectory(self.root, Path(journal), self.deps.work, is_revertible=True)
+        if self.layout.separate is not None:
+            files.ensure_directory(self.layout.separate)
+        directory = WritableDirectory(self.layout, Path(journal), self.deps.work, is_revertible=True)
         # Any other file may be a link to a changed one, and must stay as it is.
         dangling = map(str, filter(has_suffix, directory.dangling_links()))
         await directory.replace(changes, _digests((*changes, *present, *dangling), present))
@@ -162,7 +183,7 @@ async def open_configuration(
         ServiceError: etcd does not respond.
     """
     if location.is_directory:
-        yield DirectoryConfiguration(location.store, state, deps)
+        yield DirectoryConfiguration(Layout(location.store, location.applied), state, deps)
     elif is_etcd(location.store):
         etcd = etcd_of(location.store)
         loader = Loader(without_certificate=None)

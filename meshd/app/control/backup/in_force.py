@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from enum import Enum
+from pathlib import Path
 from typing import Final
 
 import attrs
@@ -22,6 +23,7 @@ from meshd.config.yaml.document import CLUSTER_PREFIX, Key
 from meshd.config.yaml.loader import Loader
 from meshd.config.yaml.writer import to_yaml
 from meshd.control.sources.last_valid import INDEX, RECORD, ReaderRecord, Versions, parse_index
+from meshd.control.store.layout import Layout
 from meshd.control.store.plan import digest_of, place_of
 from meshd.errors import ConfigError
 from meshd.grouping import grouped
@@ -138,7 +140,7 @@ def _recall(
     backup: Backup, versions: Versions, keys: Collection[Key]
 ) -> tuple[dict[str, list[str]], dict[str, bytes], list[Key]]:
     """The texts of these resources and the copies of their files, by name in the store, and the keys without a text."""
-    loader, prefix = Loader(without_certificate=None), _find_prefix(backup, {file for _, file in versions})
+    loader, names = Loader(without_certificate=None), _names_of(backup, {file for _, file in versions})
     recalled: dict[str, list[str]] = {}
     copies: dict[str, bytes] = {}
     lost: list[Key] = []
@@ -153,10 +155,22 @@ def _recall(
             if file.startswith(CLUSTER_PREFIX):
                 recalled[place_of(resource.key)] = [to_yaml(resource.value, ordered=True)]
             else:
-                name = "/".join(part for part in file.removeprefix(prefix).split("/") if part not in ("", ".", ".."))
-                recalled.setdefault(name, []).append(resource.text)
-                copies[name] = copy
+                recalled.setdefault(names[file], []).append(resource.text)
+                copies[names[file]] = copy
     return recalled, copies, lost
+
+
+def _names_of(backup: Backup, files: set[str]) -> dict[str, str]:
+    """The name in the store of each recorded file."""
+    applied = reader_record(backup.state).applied
+    layout = Layout(Path(), Path(applied) if applied else None)
+    names = {file: layout.name_of(file) for file in files if applied and file.startswith(f"{applied}/")}
+    others = files.difference(names)
+    prefix = _find_prefix(backup, others)
+    for file in others:
+        parts = (part for part in file.removeprefix(prefix).split("/") if part not in ("", ".", ".."))
+        names[file] = layout.name_of("/".join(parts))
+    return names
 
 
 def _find_prefix(backup: Backup, files: Collection[str]) -> str:

@@ -21,23 +21,31 @@ LOCATION_FILE: Final = "store.json"
 
 @attrs.frozen
 class Location:
-    """The values of ``--store``, and of ``--state-key`` or ``--state-secret``."""
+    """The values of ``--store``, of ``--state-key`` or ``--state-secret``, and of ``--applied``."""
 
     store: Path
     key: Path | ServiceAddress | None = None
     """None: the state is only in the state directory."""
+    applied: Path | None = None
 
     @property
     def is_directory(self) -> bool:
         """Whether the configuration is in files."""
         return not (is_etcd(self.store) or is_kubernetes(self.store))
 
+    def with_applied_of(self, other: Location | None) -> Location:
+        """The same, with the ``--applied`` that another location has for this store, unless it has its own."""
+        if self.applied is None and other is not None and other.store.absolute() == self.store.absolute():
+            return attrs.evolve(self, applied=other.applied)
+        return self
+
     def to_saved(self) -> SavedLocation:
         """The form for a file, with absolute paths."""
         store = str(self.store.absolute() if self.is_directory else self.store)
         if isinstance(self.key, ServiceAddress):
             return SavedLocation(store, state_secret=f"{self.key.namespace}/{self.key.name}")
-        return SavedLocation(store, state_key="" if self.key is None else str(self.key.absolute()))
+        key = "" if self.key is None else str(self.key.absolute())
+        return SavedLocation(store, state_key=key, applied=str(self.applied or ""))
 
 
 @attrs.frozen
@@ -47,12 +55,14 @@ class SavedLocation:
     store: str
     state_secret: str = ""
     state_key: str = ""
+    applied: str = ""
 
     def to_location(self) -> Location:
         """The inverse of ``Location.to_saved``."""
         if self.state_secret:
             return Location(Path(self.store), ServiceAddress(*self.state_secret.split("/", 1)))
-        return Location(Path(self.store), Path(self.state_key) if self.state_key else None)
+        key, applied = (Path(path) if path else None for path in (self.state_key, self.applied))
+        return Location(Path(self.store), key, applied)
 
 
 def write_location(state: Path, location: Location) -> None:

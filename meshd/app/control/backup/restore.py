@@ -36,7 +36,7 @@ from meshd.text import first_names, format_count
 
 STATE, CONFIGURATION, SETTINGS = REPLACEABLE_PARTS = ("state", "configuration", "settings")
 MAX_LISTED_NAMES: Final = 5
-UNPACK_COMMAND: Final = "tar -xzf FILE -C mesh --strip-components=1 store && chmod -R a+rX mesh"
+UNPACK_COMMAND: Final = "tar -xzf FILE -C mesh --strip-components=1 {}store && chmod -R a+rX mesh"
 
 
 @attrs.frozen
@@ -184,10 +184,13 @@ class Restore:
         if not changes:
             self.options.report(f"the configuration in {store.place} already has everything in the backup")
             return {}, []
-        if self._keeps_configuration(store, present):
-            readable = {name: text for name, text in changes.items() if not is_within(name, unreadable)}
-            self._report_differences(store.place, readable, present)
-            return {}, []
+        if kept := self._kept_names(store, changes, present):
+            readable = {name: changes[name] for name in kept if not is_within(name, unreadable)}
+            self._report_differences(store, readable, present)
+            changes = {name: text for name, text in changes.items() if name not in kept}
+            unreadable = {name: reason for name, reason in unreadable.items() if _is_separate(store, name)}
+            if not changes:
+                return {}, []
         if unreadable:
             reasons = first_names((f"{name} ({reason})" for name, reason in unreadable.items()), MAX_LISTED_NAMES)
             raise ConfigError(
@@ -198,27 +201,35 @@ class Restore:
             self.options.report(f"{name} is linked, so restoring it writes {target}")
         if names := [name for name in changes if name in present]:
             self._conflicts[CONFIGURATION] = (
-                f"{store.place} has different content in {first_names(sorted(names), MAX_LISTED_NAMES)}"
+                f"{_place_of(store, names)} has different content in {first_names(sorted(names), MAX_LISTED_NAMES)}"
             )
             if CONFIGURATION not in self.options.replace:
                 return changes, []
         postponed = await store.check_writable(changes)
         return {name: changes[name] for name in sorted(changes.keys() - set(postponed))}, postponed
 
-    def _keeps_configuration(self, store: Configuration, present: Files) -> bool:
+    def _kept_names(self, store: Configuration, changes: Changes, present: Files) -> list[str]:
+        """The files that differ from the backup, and stay as they are."""
+        user_files = [name for name in changes if not _is_separate(store, name)]
         if self.options.keep_configuration:
-            return True
-        if not (isinstance(store, DirectoryConfiguration) and store.is_read_only):
-            return False
-        if present and CONFIGURATION not in self.options.replace:
-            return True
-        problem = "cannot be replaced" if present else "has none of the backup's policies"
+            # Git does not have what commands wrote. An empty directory must get it, or the mesh would lack policies.
+            has_applied = any(_is_separate(store, name) for name in present)
+            return list(changes) if has_applied else user_files
+        if not (user_files and isinstance(store, DirectoryConfiguration) and store.is_read_only):
+            return []
+        is_empty = all(_is_separate(store, name) for name in present)
+        replaces_only_user_files = CONFIGURATION in self.options.replace and len(user_files) == len(changes)
+        if not (is_empty or replaces_only_user_files):
+            return user_files
+        problem = "has none of the backup's policies" if is_empty else "cannot be replaced"
+        command = UNPACK_COMMAND.format("--exclude=store/applied " if store.layout.separate else "")
         raise ConfigError(
-            f"nothing was restored: {store.place} is read-only, and {problem}. Put the files there yourself, in Compose "
-            f"with `{UNPACK_COMMAND}`, or continue without them with --keep-configuration"
+            f"nothing was restored: {store.root} is read-only, and {problem}. Put the files there yourself, in Compose "
+            f"with `{command}`, or continue without them with --keep-configuration"
         )
 
-    def _report_differences(self, place: str, changes: Changes, present: Files) -> None:
+    def _report_differences(self, store: Configuration, changes: Changes, present: Files) -> None:
+        place = _place_of(store, changes)
         self.options.report(f"the configuration in {place} stays as it is, and differs from the backup")
         for name, text in changes.items():
             if text is None:
@@ -264,7 +275,9 @@ class Restore:
         if changes:
             if not self.options.dry_run:
                 await store.write(changes, self._present.store, self._undo_log)
-            self._report(f"the configuration in {store.place}: {format_count(len(changes), 'changed file')}")
+            self._report(
+                f"the configuration in {_place_of(store, changes)}: {format_count(len(changes), 'changed file')}"
+            )
 
     async def _write_state(self, state: DirectoryState | RemoteState) -> None:
         now, keep_tokens = self.deps.wall_clock(), self.options.keep_tokens
@@ -274,6 +287,17 @@ class Restore:
         self._report(f"the state in {state.place}" + (f"; the old directory is now {old}" if old else ""))
         for warning in rollback.warnings(self.backup.state, self._present.state, now, keep_tokens=keep_tokens):
             self.options.report(warning)
+
+
+def _is_separate(store: Configuration, name: str) -> bool:
+    return isinstance(store, DirectoryConfiguration) and store.layout.is_separate(name)
+
+
+def _place_of(store: Configuration, names: Collection[str]) -> str:
+    """Where these files are, for messages."""
+    if not (names and isinstance(store, DirectoryConfiguration)):
+        return store.place
+    return " and ".join(sorted({str(store.layout.directory_of(name)) for name in names}))
 
 
 def _links(root: Path, names: Collection[str]) -> dict[str, Path]:

@@ -20,7 +20,7 @@ from meshd.app.paths import DEMO_LINK
 from meshd.app.process.runtime import open_dependencies
 from meshd.app.state import state_home
 from meshd.control import discovery
-from meshd.control.store.plan import APPLIED_PREFIX
+from meshd.control.store.layout import APPLIED_PREFIX
 from meshd.control.store.replaced import HIDDEN_REPLACED_FILES
 from meshd.disk.copies import REPLACED_FILES, keep_copies
 from meshd.disk.files import permission_problem

@@ -571,3 +571,49 @@ def test_an_unreadable_directory_is_not_reported_as_a_loop(tmp_path, monkeypatch
     monkeypatch.setattr(Path, "iterdir", Mock(side_effect=OSError(errno.EIO, "input/output error")))
     with pytest.raises((OSError, MeshdError), match="input/output"):
         read_directory(tmp_path, lambda _path: True)
+
+
+APPLIED = "applied/default/policy.yaml"
+
+
+def install_with_applied(root, ca="", files=()):
+    installation = install(root, ca, files)
+    if (root / "var/applied").exists():
+        (root / "var/applied").chmod(0o700)
+    return attrs.evolve(installation, location=attrs.evolve(installation.location, applied=root / "var/applied"))
+
+
+@pytest.fixture
+def backup_of_both(tmp_path):
+    files = {"etc/meshd/store/a.yaml": b"a", f"etc/meshd/store/{APPLIED}": b"copied", f"var/{APPLIED}": b"closed"}
+    return backup_of(install_with_applied(tmp_path / "old", "own", files))
+
+
+@pytest.mark.parametrize("has_applied", [False, True])
+def test_a_backup_of_both_directories_fits_any_store(tmp_path, backup_of_both, has_applied):
+    assert backup_of_both.store == {"a.yaml": b"a", f"mesh/{APPLIED}": b"copied", APPLIED: b"closed"}
+    new = (install_with_applied if has_applied else install)(tmp_path / "new")
+    restore(backup_of_both, new)
+    assert backup_of(new).store == backup_of_both.store
+    assert (new.root / ("var" if has_applied else "etc/meshd/store") / APPLIED).read_bytes() == b"closed"
+
+
+@pytest.mark.parametrize("keeps", [False, True])
+def test_what_commands_wrote_returns_beside_newer_files(tmp_path, backup_of_both, monkeypatch, keeps):
+    monkeypatch.setattr(DirectoryConfiguration, "is_read_only", True)
+    new = install_with_applied(tmp_path / "new", files={"etc/meshd/store/a.yaml": b"newer"})
+    restore(backup_of_both, new, keep_configuration=keeps)
+    assert backup_of(new).store == {"a.yaml": b"newer", APPLIED: b"closed"}
+
+    (new.root / "var" / APPLIED).write_bytes(b"later")
+    restore(backup_of_both, new, keep_configuration=True)
+    with pytest.raises(StartError, match="var/applied has different content"):
+        restore(backup_of_both, new)
+    (kept,) = restore(backup_of_both, new, replace=["configuration"])
+    assert (kept.store[APPLIED], backup_of(new).store) == (b"later", {"a.yaml": b"newer", APPLIED: b"closed"})
+
+
+def test_what_commands_wrote_does_not_replace_the_files(tmp_path, backup_of_both, monkeypatch):
+    monkeypatch.setattr(DirectoryConfiguration, "is_read_only", True)
+    with pytest.raises(StartError, match=r"none of the backup's policies.*--exclude=store/applied"):
+        restore(backup_of_both, install_with_applied(tmp_path / "new", files={f"var/{APPLIED}": b"closed"}))
