@@ -24,7 +24,7 @@ from meshd.protocol.snapshot.encoder import SnapshotHalf
 
 def knows_pod_addresses(scope: ProxyAttributes) -> bool:
     """Whether a proxy gets the addresses."""
-    return scope.ambient and not scope.envoy
+    return scope.ambient and not (scope.envoy or scope.intercept)
 
 
 def pod_address_differences(mesh: Mesh, scope: ProxyAttributes) -> set[Difference]:

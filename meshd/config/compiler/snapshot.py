@@ -187,7 +187,11 @@ def _with_intercepts(
     mesh: Mesh, scope: ProxyAttributes, flow: MeshDataflow
 ) -> tuple[SnapshotHalf, SnapshotHalf | None]:
     """This is separate from ``_compile_own_part``, so that a new intercept does not compile the other parts again."""
-    half, shared = _compile_with_tunnels(scope, flow)
+    if scope.intercept and not scope.labels:
+        # Its instance is not known yet. An outbound side would escape the Sidecar that selects that instance.
+        half, shared = flow.call(_compile_own_part, flow.mesh, scope, flow).half, None
+    else:
+        half, shared = _compile_with_tunnels(scope, flow)
     view = ProxyView(mesh, with_workload_group_labels(scope, mesh.workload_groups), flow)
     return with_intercepts(half, view, scope.labels), shared
 
@@ -527,6 +531,9 @@ def _assemble(
     )
     proxy_clusters = proxy_clusters if view.is_gateway else with_reasons(proxy_clusters, view.mesh.health_problems)
     node = peer_of(dict(scope.labels), workload=scope.name, namespace=scope.namespace, principal=scope.identity)
+    if scope.intercept:
+        # Its labels may name the real workload, from which logs must tell it apart.
+        node = attrs.evolve(node, workload=scope.name)
     if has_mixer or mention_labels(view.mesh.telemetries):
         node = attrs.evolve(node, labels=scope.labels)
     return Snapshot(

@@ -26,7 +26,9 @@ class TunnelAccess:
 
 def tunnel_access(mesh: Mesh, scope: ProxyAttributes) -> TunnelAccess:
     """The value for a sidecar with a tunnel."""
-    return TunnelAccess((mesh.tunnels or MeshTunnels()).route, dict(scope.labels).get(TUNNEL_MACHINE, ""))
+    # An intercept has the labels of an instance, but does not run on its machine.
+    machine = "" if scope.intercept else dict(scope.labels).get(TUNNEL_MACHINE, "")
+    return TunnelAccess((mesh.tunnels or MeshTunnels()).route, machine)
 
 
 def with_tunnelled_instances(instances: Instances, access: TunnelAccess | None) -> Instances:

@@ -28,6 +28,7 @@ from meshd.config.compiler.clusters import (
     split_clusters,
     uses_locality,
 )
+from meshd.config.compiler.confinement import confined_mesh, without_sockets
 from meshd.config.compiler.copies import (
     RouteCount,
     count_routes,
@@ -98,7 +99,6 @@ from meshd.config.model.routing.rules import DestinationRules, destinations_by_h
 from meshd.config.model.routing.scope import (
     AMBIENT_SIDECAR,
     DEFAULT_EGRESS,
-    INTERCEPT_SIDECAR,
     SidecarScope,
     sidecar_of,
 )
@@ -222,7 +222,7 @@ def reduced_viewer(viewer: ProxyLocality, used: SelectingFields) -> ProxyLocalit
 
 def targets_of(mesh: Mesh, scope: ProxyAttributes) -> tuple[Target, ...]:
     """The services of a proxy's workload. As a query, it keeps the moves of other workloads from its readers."""
-    return mesh.serving.targets(scope)
+    return () if scope.intercept else mesh.serving.targets(scope)
 
 
 def _locality_and_node(mesh: Mesh, namespace: str, address: str) -> tuple[str, str]:
@@ -290,15 +290,16 @@ class ProxyView:
     @cached_property
     def own_sidecar(self) -> NamedResource[Sidecar] | None:
         """The Sidecar for the proxy, if any."""
-        if self.scope.intercept:
-            return attrs.evolve(INTERCEPT_SIDECAR, namespace=self.scope.namespace)
         if self.scope.ambient:
             return AMBIENT_SIDECAR
-        return sidecar_of(self.mesh, self.scope.namespace, self.scope.labels)
+        sidecar = sidecar_of(self.mesh, self.scope.namespace, self.scope.labels)
+        return without_sockets(sidecar) if self.scope.intercept and sidecar is not None else sidecar
 
     @property
     def sees_all_hosts(self) -> bool:
-        """Whether no Sidecar limits its hosts. Then no VirtualService decides which services it sees."""
+        """Whether nothing limits its hosts. Then no VirtualService decides which services it sees."""
+        if self.scope.intercept:
+            return False
         return (
             self.is_gateway or self.own_sidecar is None or self.own_sidecar.resource.egress in ((), (DEFAULT_EGRESS,))
         )
@@ -306,6 +307,8 @@ class ProxyView:
     @property
     def outbound_mesh(self) -> Mesh:
         """The part of the mesh on which the outbound side depends."""
+        if self.scope.intercept:
+            return confined_mesh(self.mesh, self.own_sidecar, self.scope.namespace, self.flow)
         if self.own_sidecar is None or self.sees_all_hosts:
             return self.mesh
         return imported_mesh(self.mesh, self.own_sidecar, self.scope.namespace, self.flow)

@@ -74,7 +74,7 @@ class ProxyAttributes:
     tunnel: bool = False
     """Whether it is a sidecar with a tunnel, or a gateway that takes tunnels."""
     intercept: bool = False
-    """Whether it is the sidecar of a ``meshd intercept``."""
+    """Whether it is the sidecar of a ``meshd intercept``. Its ``labels`` and ``group`` are then those of an instance."""
 
     @property
     def identity(self) -> str:

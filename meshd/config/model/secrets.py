@@ -196,7 +196,8 @@ def find_secret(
         granted: Secrets that proxies of other namespaces may have too (``Mesh.gateway_secrets``).
         access: What Kubernetes RBAC allows.
     """
-    has_key = may_have_key(scope.namespace, scope.service_account, name, granted, access)
+    # A key would stay on the developer's machine after the end of the intercept.
+    has_key = not scope.intercept and may_have_key(scope.namespace, scope.service_account, name, granted, access)
     if name.startswith(PASSWORD_PREFIXES):
         secret = secret_at(secrets, name, "") if has_key else None
         return None if secret is None else SecretResponse(name, version(secret), key=_password_file(secret, name))

@@ -36,7 +36,7 @@ from meshd.control.audit import AuditLog, AuditWriteError
 from meshd.control.health.lines import MAX_DETAILS, first_details
 from meshd.control.instances.inventory import Inventory
 from meshd.control.instances.sidecars import NO_GATEWAY_HINT
-from meshd.control.intercepts.permission import diversion_problem, find_namespace, permitted_accounts
+from meshd.control.intercepts.permission import diversion_problem, find_namespace, permitted_sidecars
 from meshd.control.intercepts.sites import site_urls
 from meshd.control.peers.table import Peers
 from meshd.control.publisher import Publisher
@@ -83,7 +83,7 @@ class Intercepts:
         wanted = read(InterceptRequest, request.body)
         target = f"{wanted.service}.{wanted.namespace}"
         try:
-            accounts = self._accounts(operator, wanted.service, wanted.namespace)
+            permitted = self._permitted(operator, wanted.service, wanted.namespace)
         except Refusal as refusal:
             if refusal.status == 403:
                 self.audit.write("intercept_refused", by=operator.name, service=target, why=refusal.message)
@@ -100,7 +100,7 @@ class Intercepts:
         listen_ports = dict(pair for node in gateways for pair in node.scope.listen_ports)
         plan = InterceptPlan(
             operator.name,
-            accounts[0],
+            permitted[0].workload.service_account,
             services=tuple(_main_ports(mesh, wanted.namespace)),
             sites=site_urls(mesh, host, listen_ports),
             warnings=problems[:MAX_DETAILS],
@@ -134,19 +134,29 @@ class Intercepts:
         async def handle(request: Request) -> Response:
             caller = request.caller
             name = InterceptName.parse(caller.node)
-            if name is not None and caller.spiffe is not None:
-                key = NodeKey(str(caller.spiffe), caller.node)
-                try:
-                    self._authorize(caller, name, caller.spiffe.namespace, caller.spiffe.service_account)
-                except Refusal as refusal:
-                    if refusal.status != 503:
-                        self._end(key, refusal.message)
-                    raise
-                if request.method == b"PUT":
-                    self._admit(key, request)
-            return await handler(request)
+            if name is None or caller.spiffe is None:
+                return await handler(request)
+            key = NodeKey(str(caller.spiffe), caller.node)
+            try:
+                original = self._authorize(caller, name, caller.spiffe.namespace, caller.spiffe.service_account)
+            except Refusal as refusal:
+                if refusal.status != 503:
+                    self._end(key, refusal.message)
+                raise
+            if request.method != b"PUT":
+                self._follow(key, original)
+                return await handler(request)
+            self._admit(key, request, original)
+            response = await handler(request)
+            self._follow(key, original)
+            return response
 
         return handle
+
+    def _follow(self, key: NodeKey, original: Node) -> None:
+        node = self.nodes.get(key)
+        if node is not None and self.nodes.set_original(node, original.scope):
+            self.publisher.wake()
 
     def guard_reports(self, reports: Routes) -> Routes:
         """Return the same handlers for the traffic reports of proxies, which discard those of a developer's sidecar."""
@@ -156,7 +166,7 @@ class Intercepts:
 
         return {route: partial(receive, handler) for route, handler in reports.items()}
 
-    def _admit(self, key: NodeKey, request: Request) -> None:
+    def _admit(self, key: NodeKey, request: Request, original: Node) -> None:
         """Check a registration, and record the start of its intercept. Raises Refusal or AuditWriteError."""
         registration = read(Registration, request.body)
         allowed = Registration(tunnel=True, **{field: getattr(registration, field) for field in _OWN_FIELDS})
@@ -173,7 +183,7 @@ class Intercepts:
         if is_share_used(held, MAX_INTERCEPTS - len(others)):
             text = f"the mesh has {len(others)} of at most {MAX_INTERCEPTS} intercepts, and {lease.operator} has {held}"
             raise Refusal(429, "too_many_nodes", f"{text}: end one, `meshd check` lists them", retry_after=30)
-        self._record("intercept_started", key, lease, peer=str(request.caller.peer))
+        self._record("intercept_started", key, lease, peer=str(request.caller.peer), instance=original.key.name)
         self._started[key] = lease
 
     def _end(self, key: NodeKey, reason: str) -> None:
@@ -211,19 +221,23 @@ class Intercepts:
     def _operator(self, caller: Caller) -> Operator:
         return self.access.require(caller, Role.VIEWER, "intercept services")
 
-    def _authorize(self, caller: Caller, name: InterceptName, namespace: str, service_account: str) -> None:
+    def _authorize(self, caller: Caller, name: InterceptName, namespace: str, service_account: str) -> Node:
+        """Return the sidecar whose rights an intercept has. A mix of several could have more than each of them."""
         operator = self._operator(caller)
         if operator.name != name.operator:
             raise Refusal(403, "intercept_denied", f"this intercept belongs to {name.operator}, not to {operator.name}")
-        if service_account not in self._accounts(operator, name.service, namespace):
-            raise Refusal(403, "intercept_denied", f"{name.service}.{namespace} has another service account")
+        for sidecar in self._permitted(operator, name.service, namespace):
+            if sidecar.workload.service_account == service_account:
+                return sidecar
+        raise Refusal(403, "intercept_denied", f"{name.service}.{namespace} has another service account")
 
-    def _accounts(self, operator: Operator, name: str, namespace: str) -> list[str]:
-        sidecars = self._sidecars(self._service(name, namespace).host)
+    def _permitted(self, operator: Operator, name: str, namespace: str) -> list[Node]:
+        serving = self._sidecars(self._service(name, namespace).host)
+        sidecars = [node for node in serving if node.workload.namespace == namespace]
         if not sidecars:
             hint = "start one, because its sidecar forwards the marked requests"
             raise Refusal(400, "no_instance", f"{name}.{namespace} has no running instance with a sidecar: {hint}")
-        return permitted_accounts(operator, find_namespace(self.nodes.documents, namespace), sidecars)
+        return permitted_sidecars(operator, find_namespace(self.nodes.documents, namespace), sidecars)
 
     def _mesh(self) -> Mesh:
         mesh = self.publisher.mesh

@@ -26,8 +26,8 @@ def find_namespace(documents: Iterable[Document], name: str) -> Document | None:
     return next((each for each in named if each.key.group == CORE and not each.cluster), None)
 
 
-def permitted_accounts(operator: Operator, namespace: Document | None, sidecars: Sequence[Node]) -> list[str]:
-    """The service accounts that an operator may use in the place of a service's sidecars, sorted.
+def permitted_sidecars(operator: Operator, namespace: Document | None, sidecars: Sequence[Node]) -> list[Node]:
+    """The sidecars of a service whose account and labels an operator may use, the preferred one first.
 
     Only running proxies count, because an editor can write any account into a WorkloadEntry.
 
@@ -46,7 +46,10 @@ def permitted_accounts(operator: Operator, namespace: Document | None, sidecars:
     elif operator != OWNER and operator.name not in listed.replace(",", " ").split():
         hint = f"add this name to the annotation {OPERATORS_ANNOTATION} of the Namespace"
         raise Refusal(403, "intercept_denied", f"{operator.name} may not intercept services in {name}: {hint}")
-    return sorted({each.workload.service_account for each in allowing})
+    return sorted(
+        allowing,
+        key=lambda node: (bool(diversion_problem(node, namespace)), node.workload.service_account, node.key.name),
+    )
 
 
 def _is_open(sidecar: Node, namespace: Document | None) -> bool:

@@ -96,6 +96,10 @@ class TooManyNodes(MeshdError):
     """The number of proxies has reached a limit."""
 
 
+def _with_labels_of(scope: ProxyAttributes, original: ProxyAttributes) -> ProxyAttributes:
+    return attrs.evolve(scope, labels=original.labels, group=original.group)
+
+
 def _no_clusters() -> ListedClusters:
     return ListedClusters(complete=True)
 
@@ -506,6 +510,14 @@ class Nodes:
         if node.scope.packs != packs:
             self._replace(node, node.workload, attrs.evolve(node.scope, packs=packs))
 
+    def set_original(self, node: Node, original: ProxyAttributes) -> bool:
+        """Give an intercept the labels of the sidecar in whose place it runs. Returns whether they have changed."""
+        scope = _with_labels_of(node.scope, original)
+        if scope == node.scope:
+            return False
+        self._replace(node, node.workload, scope)
+        return True
+
     def report(self, node: Node, status: PollStatus, reads: int = FORMAT) -> None:
         """Record a poll: the proxy is running, and reports its version and the snapshot format that it reads."""
         if node.scope.reads != reads:
@@ -635,6 +647,8 @@ class Nodes:
         """Compute the scope of a proxy from its registration and its pod."""
         node.pod = self.pods.labels_of(workload, node.pod)
         scope = scope_of(workload, trust_domain, node.pod)
+        if scope.intercept:
+            scope = _with_labels_of(scope, node.scope)
         self._replace(node, workload, attrs.evolve(scope, reads=node.scope.reads, packs=node.scope.packs))
 
     def _replace(self, node: Node, workload: Workload, scope: ProxyAttributes) -> None:

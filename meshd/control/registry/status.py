@@ -237,13 +237,14 @@ def scope_of(workload: Workload, trust_domain: str, pod: PodLabels | None = None
         (registration.app_port, registration.protocol),
         *((each.number, each.protocol) for each in registration.ports),
     )
+    labels = workload.labels if pod is None else pod.of_proxy(workload)
     moved_ports = (each for each in registration.listen_ports if each.real_port not in {0, each.port})
     return ProxyAttributes(
         kind="gateway" if registration.kind == "gateway" else "sidecar",
         namespace=workload.namespace,
         service_account=workload.service_account,
         name=workload.name,
-        labels=workload.labels if pod is None else pod.of_proxy(workload),
+        labels=() if workload.is_intercept else labels,
         address=workload.address,
         app_ports=(registration.app_port,)
         if registration.app_port

@@ -22,6 +22,7 @@ LAPTOP = ProxyAttributes(
     namespace="staging",
     service_account="api",
     name=str(InterceptName("api", "ann", LEASE.digest)),
+    labels=LABELS,
     address=LEASE.host,
     app_ports=(80,),
     tunnel=True,

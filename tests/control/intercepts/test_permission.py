@@ -10,7 +10,7 @@ from meshd.config.yaml.document import Document
 from meshd.control.api.operator.credentials import OWNER
 from meshd.control.api.operator.roles import Operator, Role
 from meshd.control.api.requests import Refusal
-from meshd.control.intercepts.permission import OPERATORS_ANNOTATION, find_namespace, permitted_accounts
+from meshd.control.intercepts.permission import OPERATORS_ANNOTATION, find_namespace, permitted_sidecars
 from meshd.control.registry.status import Node, NodeKey
 from meshd.control.sources.sidecars.workloads import Workload
 from meshd.protocol.messages.intercepts import ALLOW_LABEL
@@ -37,17 +37,17 @@ def test_no_other_resource_takes_the_place_of_the_namespace(change):
 @pytest.mark.parametrize("labels", [{}, {ALLOW_LABEL: "false"}], ids=["no label", "false"])
 def test_a_namespace_needs_the_label(labels):
     with pytest.raises(Refusal, match="intercepts are off in staging"):
-        permitted_accounts(OWNER, attrs.evolve(OPEN, labels=labels), sidecars("staging"))
+        permitted_sidecars(OWNER, attrs.evolve(OPEN, labels=labels), sidecars("staging"))
 
 
 def test_the_label_does_not_open_the_namespace_of_the_control_plane():
     with pytest.raises(Refusal, match="cannot be intercepted"):
-        permitted_accounts(OWNER, attrs.evolve(OPEN, name=CONTROL_NAMESPACE), sidecars(CONTROL_NAMESPACE))
+        permitted_sidecars(OWNER, attrs.evolve(OPEN, name=CONTROL_NAMESPACE), sidecars(CONTROL_NAMESPACE))
 
 
 def test_a_list_of_operators_excludes_everybody_else_but_the_owner():
     namespace = attrs.evolve(OPEN, annotations={OPERATORS_ANNOTATION: "ann"})
     for operator in (Operator("ann", Role.VIEWER), OWNER):
-        assert permitted_accounts(operator, namespace, sidecars("staging")) == ["api"]
+        assert permitted_sidecars(operator, namespace, sidecars("staging")) == sidecars("staging")
     with pytest.raises(Refusal, match="bob may not intercept"):
-        permitted_accounts(Operator("bob", Role.ADMIN), namespace, sidecars("staging"))
+        permitted_sidecars(Operator("bob", Role.ADMIN), namespace, sidecars("staging"))

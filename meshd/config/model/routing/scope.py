@@ -32,9 +32,6 @@ AMBIENT_SIDECAR = NamedResource("Sidecar", "", "ambient-mode", Sidecar())
 """Replaces the Sidecar of a workload in ambient mode. Istio's ztunnel ignores Sidecars and ``REGISTRY_ONLY``, and it
 sends traffic to the waypoint of a service whatever its ``exportTo`` says."""
 
-INTERCEPT_SIDECAR = NamedResource("Sidecar", "", "intercept", Sidecar(egress=(IstioEgressListener(hosts=("./*",)),)))
-"""Replaces the Sidecar on a developer's machine. The routes of other namespaces may contain their secrets."""
-
 
 @attrs.frozen
 class Egress:
