@@ -490,3 +490,26 @@ async def test_one_operator_cannot_take_all_intercepts(mesh: Mesh, monkeypatch):
     await ann.sidecar.kill()
     bob = await Laptop(mesh, "bob").intercept("api")
     assert await server_of(mesh, bob.mark) == "bob"
+
+
+ONLY_DB_FOR_V1 = """
+apiVersion: networking.istio.io/v1
+kind: Sidecar
+metadata: {name: api, namespace: staging}
+spec:
+  workloadSelector: {labels: {app: api, version: v1}}
+  outboundTrafficPolicy: {mode: REGISTRY_ONLY}
+  egress: [{hosts: [./db.staging.svc.cluster.local]}]
+"""
+
+
+async def test_a_laptop_has_the_rights_of_one_running_instance(mesh: Mesh):
+    mesh.service("db", namespace="staging")
+    await open_shop(mesh, ONLY_DB_FOR_V1, v1=200, v2=200)
+    ann = await Laptop(mesh, "ann").intercept("api")
+    assert audit(mesh)[0]["instance"].startswith("api-v1")
+    (await ann.call("GET http://db/")).expect(body="db")
+    (await ann.call("GET http://web/")).expect(status=502)
+    await mesh.workload("api-v1").proxy.stop()
+    await trio.sleep(11)
+    (await ann.call("GET http://web/")).expect(status=200)
