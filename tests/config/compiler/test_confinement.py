@@ -33,6 +33,10 @@ def intercept_of(service: ProxyAttributes) -> ProxyAttributes:
     return attrs.evolve(service, name=name, address="100::1", tunnel=True, intercept=True)
 
 
+def mesh_of(resources: list[dict]) -> Mesh:
+    return Mesh.of((*documents("\n---\n".join(map(json.dumps, resources))), TUNNELS))
+
+
 class Generator:
     """Writes resources whose secret values are unique, and name their namespace."""
 
@@ -137,7 +141,7 @@ class Generator:
         ):
             for _ in range(rng.randint(most // 3, most)):
                 add(rng.choice(("staging", *NAMESPACES)))
-        return Mesh.of((*documents("\n---\n".join(map(json.dumps, self.resources))), TUNNELS))
+        return mesh_of(self.resources)
 
     def service(self) -> ProxyAttributes:
         labels = {"app": "api"} | self.sometimes(version="v1")
@@ -169,7 +173,11 @@ def test_an_intercept_has_at_most_the_rights_of_its_service(seed):
     generator, flow = Generator(seed), MeshDataflow()
     mesh, service = generator.mesh(), generator.service()
     intercept = intercept_of(service)
+    # One resource arrives while the intercept runs.
+    late = generator.rng.choice(generator.resources[1:])
+    compile_snapshot(mesh_of([each for each in generator.resources if each is not late]), intercept, flow)
     real, laptop = (compile_snapshot(mesh, scope, flow) for scope in (service, intercept))
+    assert laptop == compile_snapshot(mesh, intercept)
 
     assert secrets_in(laptop) <= secrets_in(real)
     assert not [each for each in secrets_in(laptop) if "billing" in each or "istio-system" in each]
