@@ -24,7 +24,7 @@ from meshd.envoy.filters.ext_authz import route_authorizer_filters
 from meshd.envoy.filters.forward_proxy import CLUSTER_SUFFIX, called_clusters, request_filters
 from meshd.envoy.filters.localhost import CLAIMED_CLIENT
 from meshd.envoy.filters.outbound import browser_filter, browser_mappers
-from meshd.envoy.filters.predicates import header_input, skipped_if
+from meshd.envoy.filters.predicates import created_if, header_input, skipped_if
 from meshd.envoy.filters.rbac import ConnectionOrigin
 from meshd.envoy.filters.reasons import add_reasons, hide_forwarded_flags, hide_reasons
 from meshd.envoy.formats import escape_format
@@ -47,7 +47,7 @@ from meshd.protocol.snapshot.envoy import CLIENT_CERT_MODES
 from meshd.protocol.snapshot.listener import HttpManager
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.matching import LOGIN_SCHEMES
-from meshd.protocol.snapshot.names import CALLER_HEADER, EXTERNAL_ADDRESS_HEADER, OTHER_SPELLINGS, bound_host
+from meshd.protocol.snapshot.names import CALLER_HEADER, EXTERNAL_ADDRESS_HEADER, MARK_NAME, OTHER_SPELLINGS, bound_host
 from meshd.protocol.snapshot.route import CALLER_RETRIES_HEADER, RouteTable
 from meshd.telemetry import peers
 from meshd.text import exclusion_regex
@@ -135,18 +135,21 @@ def remove_untrusted_headers(manager: HttpManager, *, is_from_mesh: bool = False
     return _early_mutation([*({"append": claim} for claim in claims), removal])
 
 
-def identity_header_options(cluster: Cluster, group: EndpointGroup | None, node: Peer) -> Json:
-    """Options of a cluster whose servers get the caller's identity in headers, as from meshd's own proxy.
-
-    {} if the proxy does not reach all of them over the mesh's mutual TLS: such servers cannot trust the headers.
-    """
-    if group is None or not group.endpoints or not all(cluster.uses_mesh_mtls(each) for each in group.endpoints):
-        return {}
-    mutation = {"append": header_option(peers.HEADER.decode(), escape_format(peers.encode(node).decode()))}
+def upstream_filter_options(cluster: Cluster, group: EndpointGroup | None, node: Peer) -> Json:
+    """The options with which the servers of a cluster get the same headers as from meshd's own proxy."""
+    filters = []
+    # Servers can trust the caller's identity in a header only over the mesh's mutual TLS.
+    if group is not None and group.endpoints and all(cluster.uses_mesh_mtls(each) for each in group.endpoints):
+        mutation = {"append": header_option(peers.HEADER.decode(), escape_format(peers.encode(node).decode()))}
+        filters.append(request_mutation_filter("envoy.filters.http.header_mutation", [mutation]))
+    if cluster.is_outside:
+        # Envoy cannot remove one member of a header.
+        has_mark = {"single_predicate": {"input": header_input("baggage"), "value_match": {"contains": MARK_NAME}}}
+        filters.append(created_if(has_mark, request_mutation_filter("meshd.marks", [{"remove": "baggage"}])))
     codec = extension(
         "envoy.filters.http.upstream_codec", "envoy.extensions.filters.http.upstream_codec.v3.UpstreamCodec"
     )
-    return {"http_filters": [request_mutation_filter("envoy.filters.http.header_mutation", [mutation]), codec]}
+    return {"http_filters": [*filters, codec]} if filters else {}
 
 
 _RETRY_ON: Final = {"append": header_option("x-envoy-retry-on", "reset", "ADD_IF_ABSENT")}

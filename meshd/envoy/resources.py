@@ -19,7 +19,7 @@ from meshd.envoy.filters.delegation import Delegated, calls_supervisor, delegate
 from meshd.envoy.filters.ext_authz import authorizer_clusters
 from meshd.envoy.filters.forward_proxy import dns_cache_settings, dynamic_forward_proxy_cluster
 from meshd.envoy.grpc import extra_clusters
-from meshd.envoy.http import identity_header_options
+from meshd.envoy.http import upstream_filter_options
 from meshd.envoy.listeners import address, addressed_listeners, listener
 from meshd.envoy.networks import gateway_cluster, network_listener
 from meshd.envoy.protections import Protections, protections_of
@@ -224,7 +224,7 @@ class Translator:
         def make() -> _TranslatedCluster:
             differences: list[Difference] = []
             result = cluster(spec, group, context.sockets, differences.append, context.peers)
-            result["typed_extension_protocol_options"][HTTP_OPTIONS] |= identity_header_options(
+            result["typed_extension_protocol_options"][HTTP_OPTIONS] |= upstream_filter_options(
                 spec, group, context.node
             )
             if "load_assignment" in result and group is not None:

@@ -37,6 +37,7 @@ GRPC_HEADERS = {"content-type": "application/grpc", "te": "trailers"}
 ORIGIN = {"origin": "https://www.example.com"}
 PREFLIGHT = ORIGIN | {"access-control-request-method": "PUT", "access-control-request-headers": "x-a"}
 ALLOWED_ORIGINS = 'allowOrigins: [{exact: "https://www.example.com"}]'
+MARK = {"baggage": "meshd-intercept-key=5f0c"}
 GZIP = {"accept-encoding": "gzip", "x-repeat": "500"}
 ANY_SERVER = ("body", "api.", "backup.", "shop.", "v2.", "header.set-cookie")
 EJECT = "outlierDetection: {consecutive5xxErrors: 1, baseEjectionTime: 10m, maxEjectionPercent: 100}"
@@ -248,6 +249,11 @@ BALANCING = [
 
 EGRESS = [
     Case("unknown hosts", site(), [Outbound(f"{scheme}://api.example.com/", {"body": "api"}) for scheme in ("http", "https")]),
+    Case("marks of intercepts", API + site(TO_API), [
+        *both("/", {"body": "api", "api.header.baggage": None}, headers=MARK, ignore=("header",)),
+        Outbound("http://backup.example.com/", {"body": "backup", "backup.header.baggage": None}, headers=MARK, ignore=("header",)),
+        Outbound("http://api.example.com/", {"api.header.baggage": "user=7"}, headers={"baggage": "user=7"}),
+    ]),
     Case("unknown host at a port for HTTP", outside("api"), [Outbound("https://backup.example.com/", {"body": "backup"})]),
     Case("one allowed API", dns_service("api", "api.example.com", TLS_PORT), [
         Outbound("https://api.example.com/", {"body": "api"}),
