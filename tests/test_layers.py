@@ -66,7 +66,7 @@ PARTS = {
     "config.documents": f"{MODEL} certs.local.names",
     "config.compiler": f"{MODEL} policy certs.acme.snapshot certs.local.names",
     "config.migration": f"{MODEL} {LANGUAGES} net.grpc",
-    "agent": f"{PROTOCOL} certs certs.workload_api net net.http net.grpc net.protobuf",
+    "agent": f"{PROTOCOL} certs certs.workload_api net net.clients net.http net.grpc net.protobuf",
     "capture": "net protocol.snapshot",
     "capture.node": "capture net",
     "capture.docker": f"{PROTOCOL} capture config.documents config.model net net.http",

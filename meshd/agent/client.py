@@ -19,7 +19,8 @@ import logging
 import math
 import ssl
 import zlib
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from typing import Final, NamedTuple, TypeVar
 
 import attrs
@@ -444,6 +445,14 @@ class Channel:
 
     async def _connect(self, trust: BootstrapTrust | None) -> Connection:
         context, verify = self._tls_settings(trust)
+        handshake = partial(wrap_client, context=context, verify=verify)
+        connect_directly = partial(self._connect_directly, handshake)
+        if self._deps.proxy_dialer is None or not self._address.host:
+            return await connect_directly()
+        opened = await self._deps.proxy_dialer.connect_either(self._address, connect_directly, handshake)
+        return opened.connection
+
+    async def _connect_directly(self, handshake: Callable[[Connection], Awaitable[Connection]]) -> Connection:
         failure: MeshdError = ConnectionLost("the host name has no address")
         hosts = await self._deps.resolver.resolve(self._address.host or "127.0.0.1")
         self._has_alternative = len(self._failover) > 1 or len(hosts) > 1 or not all(map(is_loopback, hosts))
@@ -451,7 +460,7 @@ class Channel:
             address, self._peer = Address(host, self._address.port), host
             try:
                 with trio.fail_after(self.limits.connect_timeout):
-                    return await wrap_client(await self._deps.network.connect(address), context, verify=verify)
+                    return await handshake(await self._deps.network.connect(address))
             except trio.TooSlowError:
                 failure = ConnectionLost(f"{address} did not respond within {self.limits.connect_timeout:.0f} s")
             except OtherTrustDomain as error:

@@ -22,6 +22,7 @@ from meshd.units import KIB, MIB, SECONDS
 if TYPE_CHECKING:
     from meshd.agent.neighbours import Neighbours
     from meshd.agent.shared_parts import SharedParts
+    from meshd.net.clients.tunnel import TunnelDialer
 
 
 @attrs.frozen
@@ -103,6 +104,8 @@ class AgentDependencies:
     """Returns the present address of this machine, or raises ``OSError``. None: the registered address is fixed."""
     shared_parts: SharedParts | None = None
     neighbours: Neighbours | None = None
+    proxy_dialer: TunnelDialer | None = None
+    """Reaches a control plane through ``HTTPS_PROXY``; None without that variable."""
 
 
 @attrs.frozen

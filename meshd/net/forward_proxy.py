@@ -42,10 +42,17 @@ class ForwardProxy:
     """Whether this process listens at an address. A sidecar may inherit the variables of its application."""
 
     @classmethod
-    def read(cls, environ: Mapping[str, str], is_own: Callable[[Address], bool]) -> ForwardProxy:
+    def read(
+        cls, environ: Mapping[str, str], is_own: Callable[[Address], bool] = lambda _address: False
+    ) -> ForwardProxy:
         """Read the variables. Those in capitals win."""
         url, lower_url, no_proxy, lower_no_proxy = (environ.get(name, "").strip() for name in PROXY_VARIABLES)
         return cls(url or lower_url, no_proxy or lower_no_proxy, is_own)
+
+    def applies_to(self, target: Address) -> bool:
+        """Whether there is a proxy, and no exception for this server."""
+        entries = (*_ALWAYS_DIRECT, *self.no_proxy.lower().replace(",", " ").split())
+        return bool(self.url) and not any(_matches(entry, target) for entry in entries)
 
     def server_for(self, target: Address) -> ProxyServer | None:
         """The proxy for an HTTPS server; None for a direct connection.
@@ -53,8 +60,7 @@ class ForwardProxy:
         Raises:
             ConfigError: the URL of the proxy is invalid. The error does not repeat it, because of its password.
         """
-        entries = (*_ALWAYS_DIRECT, *self.no_proxy.lower().replace(",", " ").split())
-        if not self.url or any(_matches(entry, target) for entry in entries):
+        if not self.applies_to(target):
             return None
         problem = "HTTPS_PROXY is invalid: expected http://[USER:PASSWORD@]HOST:PORT or https://..., with a percent-encoded password"
         try:

@@ -139,7 +139,15 @@ class AgentProgram:
             from meshd.certs.x509.crypto import LocalKeyMaker
 
             keys = LocalKeyMaker()
-        agent_deps = AgentDependencies(deps.network, deps.resolver, deps.rng, keys, deps.wall_clock, deps.resources)
+        agent_deps = AgentDependencies(
+            deps.network,
+            deps.resolver,
+            deps.rng,
+            keys,
+            deps.wall_clock,
+            deps.resources,
+            proxy_dialer=deps.proxy_dialer(),
+        )
         file = NodeFile(state / KEYS_FILE)
         proof = self.get_token or self._proof(access, deps)
         try:

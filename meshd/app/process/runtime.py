@@ -58,6 +58,7 @@ if TYPE_CHECKING:
     from meshd.agent.neighbours import Neighbours
     from meshd.agent.shared_parts import SharedParts
     from meshd.certs.x509.keygen import KeyMaker
+    from meshd.net.clients.tunnel import TunnelDialer
     from meshd.net.local.listeners import LocalPorts
     from meshd.proxy.downstream.monitor import OverloadMonitor
     from meshd.telemetry.logs.writer import Sink
@@ -136,6 +137,15 @@ class ProcessDependencies:
     """None in a simulated mesh."""
     local_ports: LocalPorts | None = None
     """Connects the sidecars of a ``SidecarGroup`` in memory."""
+
+    def proxy_dialer(self) -> TunnelDialer | None:
+        """For control planes and gateways that no direct connection reaches; None without ``HTTPS_PROXY``."""
+        if not self.forward_proxy.url:
+            return None
+        from meshd.certs.tls.clients import client_context
+        from meshd.net.clients.dialer import Dialer
+
+        return client_context(self).external_dialer(Dialer(self.network, self.resolver))
 
 
 class Program(Protocol):

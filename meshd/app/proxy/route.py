@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
 import attrs
 
 from meshd.app.settings import ControlAccess
-from meshd.errors import StartError
+from meshd.errors import ConfigError, StartError
+from meshd.net.address import Address
+from meshd.net.forward_proxy import ForwardProxy
 from meshd.net.namespace import open_socket
 
 
@@ -31,17 +34,31 @@ def _source_address(family: socket.AddressFamily, target: tuple[Any, ...]) -> st
         return str(probe.getsockname()[0])
 
 
-def find_route(access: ControlAccess) -> ControlRoute:
-    """Return the route to the first control plane.
+def _route_to(address: Address) -> ControlRoute:
+    family, _, _, _, target = socket.getaddrinfo(address.host, address.port, type=socket.SOCK_DGRAM)[0]
+    source = partial(_source_address, family, target)
+    return ControlRoute(source(), source)
+
+
+def _route_to_either(control: Address, forward_proxy: ForwardProxy) -> ControlRoute:
+    try:
+        return _route_to(control)
+    except OSError:
+        with suppress(OSError, ConfigError):
+            if (server := forward_proxy.server_for(control)) is not None:
+                return _route_to(server.address)
+        raise
+
+
+def find_route(access: ControlAccess, forward_proxy: ForwardProxy) -> ControlRoute:
+    """Return the route to the first control plane, or else to the forward proxy for it.
 
     Raises:
         StartError: there is no route.
     """
     control = access.addresses[0]
     try:
-        family, _, _, _, target = socket.getaddrinfo(control.host, control.port, type=socket.SOCK_DGRAM)[0]
-        source = partial(_source_address, family, target)
-        return ControlRoute(source(), source)
+        return _route_to_either(control, forward_proxy)
     except socket.gaierror as error:
         raise StartError(
             f"--control {access.url}: the name {control.host!r} cannot be resolved: {error.strerror}; check it, or give the"

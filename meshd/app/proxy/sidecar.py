@@ -272,7 +272,7 @@ def _create_tunnels(settings: SidecarSettings, deps: ProcessDependencies, status
         return None
     from meshd.app.proxy.tunnels import SidecarTunnels
 
-    return SidecarTunnels(settings, deps.network, status.instance)
+    return SidecarTunnels(settings, deps, status.instance)
 
 
 def _create_auto_upstream(settings: SidecarSettings) -> AutoUpstream | None:

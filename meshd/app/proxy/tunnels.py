@@ -10,14 +10,13 @@ from typing import Final
 import attrs
 import trio
 
-from meshd.app.process.runtime import listen
+from meshd.app.process.runtime import ProcessDependencies, listen
 from meshd.app.proxy.inbound import LOOPBACK
 from meshd.app.proxy.parts import ProxyParts
 from meshd.app.proxy.route import find_route
 from meshd.app.proxy.status import Instance
 from meshd.app.settings import ControlAccess, GatewaySettings, ListenAddress, SidecarSettings
 from meshd.errors import ProblemKind, RuntimeProblem
-from meshd.net.abc import Network
 from meshd.net.address import Address
 from meshd.net.owners import run_job
 from meshd.protocol.messages.proxy import Registration
@@ -47,9 +46,11 @@ def log_tunnel_problem(problem: str) -> None:
 class SidecarTunnels:
     """The ``Tunnels`` of a sidecar."""
 
-    def __init__(self, settings: SidecarSettings, network: Network, instance: Instance) -> None:
+    def __init__(self, settings: SidecarSettings, deps: ProcessDependencies, instance: Instance) -> None:
         self._settings = settings
-        self.client = TunnelClient(network, self._find_destination, instance.note_interruption)
+        self.client = TunnelClient(
+            deps.network, self._find_destination, instance.note_interruption, deps.proxy_dialer()
+        )
         self.on_problem: Callable[[str], None] = log_tunnel_problem
         self._has_snapshot = False
         instance.tunnel_problem = NOT_OPEN
@@ -122,7 +123,7 @@ class GatewayTunnels:
         """Callers reach the port as they would reach a sidecar on this machine."""
         return attrs.evolve(
             registration,
-            address=self._advertise or find_route(access).first_source,
+            address=self._advertise or find_route(access, self._parts.deps.forward_proxy).first_source,
             anywhere=not self._advertise,
             tunnel_host=self._public_host,
             tunnel_port=self._port,

@@ -42,6 +42,7 @@ from meshd.errors import UNREACHABLE, MeshdError, StartError, describe_os_error
 from meshd.net.access import owner_headers
 from meshd.net.address import WILDCARD_HOSTS, Address
 from meshd.net.clients.service import Limits, Service, ServiceError, Trust, response_error_message
+from meshd.net.forward_proxy import ForwardProxy
 from meshd.protocol.messages.proxy import CONTROL_PATH, write
 
 UNKNOWN_FIELD: Final = re.compile(r"unknown field ('\w+') in \w+Request\b")
@@ -149,6 +150,9 @@ def _check_listening(url: str) -> None:
     problem: OSError | None = None
     for each in url.split(","):
         address = _address_of(each)
+        if ForwardProxy.read(os.environ).applies_to(address):
+            # It may listen although no direct connection reaches it.
+            return
         try:
             socket.create_connection((address.host, address.port), timeout=CONNECT_TIMEOUT).close()
         except OSError as error:
@@ -191,6 +195,8 @@ def api_service(access: Access, limits: Limits = CONTROL_LIMITS) -> Service:
         headers=(("authorization", f"Bearer {access.secret}"),),
         trust=Trust(access.bundle, spiffe_id=f"spiffe://{access.trust_domain}{CONTROL_PATH}"),
         limits=limits,
+        external=True,
+        prefers_direct=True,
         address=access.url,
         is_login=isinstance(access, Login),
     )

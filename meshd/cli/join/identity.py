@@ -27,6 +27,7 @@ from meshd.cli.clients.control import unreachable_error
 from meshd.cli.clients.runner import run_async
 from meshd.disk import files
 from meshd.errors import MeshdError, StartError
+from meshd.net.forward_proxy import ForwardProxy
 from meshd.unknown import Unknown, UnknownResult
 
 
@@ -44,9 +45,16 @@ def redeem_token(access: ControlAccess) -> Identity:
     try:
         identity = run_async(_redeem, access)
     except Unreachable as error:
-        raise unreachable_error(access.url, error) from None
+        raise _add_sudo_hint(unreachable_error(access.url, error)) from None
     store_joined_identity(access, identity)
     return identity
+
+
+def _add_sudo_hint(error: StartError) -> StartError:
+    if "SUDO_USER" not in os.environ or ForwardProxy.read(os.environ).url:
+        return error
+    hint = "If this network needs a forward proxy, pass it through sudo: `sudo HTTPS_PROXY=http://HOST:PORT meshd join ...`"
+    return StartError(f"{error}. {hint}", exit_code=error.exit_code)
 
 
 def store_joined_identity(access: ControlAccess, identity: Identity) -> None:
@@ -67,7 +75,9 @@ def store_joined_identity(access: ControlAccess, identity: Identity) -> None:
 
 async def _redeem(access: ControlAccess) -> Identity:
     async with open_dependencies() as deps:
-        agent_deps = AgentDependencies(deps.network, deps.resolver, deps.rng, LocalKeyMaker(), deps.wall_clock)
+        agent_deps = AgentDependencies(
+            deps.network, deps.resolver, deps.rng, LocalKeyMaker(), deps.wall_clock, proxy_dialer=deps.proxy_dialer()
+        )
         failover = ControlPlaneFailover(access.addresses)
         config = AgentConfig(
             control=failover.current,

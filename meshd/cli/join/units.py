@@ -7,6 +7,7 @@ import subprocess
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Final
+from urllib.parse import quote
 
 import attrs
 import trio
@@ -22,6 +23,7 @@ from meshd.disk import files
 from meshd.errors import StartError
 from meshd.net.address import Address
 from meshd.net.clients.service import ServiceError
+from meshd.net.forward_proxy import ForwardProxy
 from meshd.net.linux import is_listening
 from meshd.units import SECONDS
 
@@ -137,6 +139,7 @@ def start_gateway() -> int:
             f"this machine has joined, but its gateway would ignore the mesh: empty {SETTINGS}/gateway, remove "
             f"MESHD_GATEWAY_PUBLISH from {SETTINGS}/gateway.env, and run `sudo systemctl enable --now {' '.join(GATEWAY_UNITS)}`"
         )
+    _store_settings(SETTINGS / "gateway.env", _read(SETTINGS / "gateway.env"))
     return _start(*GATEWAY_UNITS)
 
 
@@ -146,12 +149,33 @@ def start_sidecar(namespace: str, account: str, upstream: Address | None, *, tun
     unit = plan_sidecar(
         namespace, account, upstream, existing, lambda port: is_listening(Address("127.0.0.1", port)), tunnel=tunnel
     )
-    path = SETTINGS / f"sidecar-{unit.instance}.env"
-    SETTINGS.mkdir(exist_ok=True)
-    # Lines are only added, so a full disk loses nothing. The file keeps its permissions, because it may have a token.
-    with path.open("a", encoding="utf-8", errors="surrogateescape") as file:
-        file.write(unit.settings.removeprefix(existing.get(unit.instance, "")))
+    _store_settings(SETTINGS / f"sidecar-{unit.instance}.env", unit.settings)
     return unit, _start(unit.name)
+
+
+def _store_settings(path: Path, settings: str) -> None:
+    """Extend a file to this text, and add the forward proxy of this command, because a unit inherits no variables."""
+    proxy = ForwardProxy.read(os.environ)
+    addition = with_variables(settings, _proxy_variables(proxy)).removeprefix(_read(path))
+    if not addition:
+        return
+    SETTINGS.mkdir(exist_ok=True)
+    # Lines are only added, so a full disk loses nothing. The file is not replaced, because it may be private.
+    with path.open("a", encoding="utf-8", errors="surrogateescape") as file:
+        if "@" in proxy.url:
+            # The URL has a password. systemd reads the file as root.
+            path.chmod(0o600)
+        file.write(addition)
+    if proxy.url:
+        print_message(f"stored HTTPS_PROXY in {path}")
+
+
+def _proxy_variables(proxy: ForwardProxy) -> dict[str, str]:
+    """The values have no quotes, backslashes or line breaks, which systemd would interpret."""
+    if not proxy.url:
+        return {}
+    values = {"HTTPS_PROXY": proxy.url, "NO_PROXY": ",".join(proxy.no_proxy.replace(",", " ").split())}
+    return {name: quote(os.fsencode(value), safe="%:/@[],*") for name, value in values.items() if value}
 
 
 def _read(path: Path) -> str:

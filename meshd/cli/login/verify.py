@@ -66,7 +66,14 @@ async def _fetch_roots(url: str, ca_hash: str, roots: str) -> TrustBundle:
     async with open_dependencies() as deps:
         control = ControlClient(
             AgentConfig(Address.parse(url.removeprefix("https://")), ""),
-            AgentDependencies(deps.network, deps.resolver, deps.rng, LocalKeyMaker(), deps.wall_clock),
+            AgentDependencies(
+                deps.network,
+                deps.resolver,
+                deps.rng,
+                LocalKeyMaker(),
+                deps.wall_clock,
+                proxy_dialer=deps.proxy_dialer(),
+            ),
         )
         # With only a hash, this one request accepts any server. The returned certificate is then compared with the hash.
         with closing(Channel(control, lambda: BootstrapTrust(roots))) as channel:

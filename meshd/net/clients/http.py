@@ -60,9 +60,9 @@ class ClientContext:
     tls: TlsFactory
     forward_proxy: ForwardProxy = ForwardProxy()
 
-    def external_dialer(self, dialer: Dialer) -> TunnelDialer:
+    def external_dialer(self, dialer: Dialer, *, prefers_direct: bool = False) -> TunnelDialer:
         """Add the forward proxy to a dialer."""
-        return TunnelDialer(dialer, self.forward_proxy, self.tls(Trust(), ALPN, self.wall_clock))
+        return TunnelDialer(dialer, self.forward_proxy, self.tls(Trust(), ALPN, self.wall_clock), prefers_direct)
 
 
 @attrs.frozen
@@ -84,7 +84,9 @@ class ServiceClient:
         self._service = service
         self._context = context
         dialer = Dialer(context.network, context.resolver, limits.connect)
-        self._dialer = context.external_dialer(dialer) if service.external else dialer
+        self._dialer: Dialer | TunnelDialer = dialer
+        if service.external and context.forward_proxy.url:
+            self._dialer = context.external_dialer(dialer, prefers_direct=service.prefers_direct)
         self._tls = context.tls(service.trust, ALPN, context.wall_clock)
         self._last_peer: tuple[str, str] | None = None
         """The host name and the address of the newest connection."""

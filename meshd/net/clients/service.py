@@ -118,6 +118,7 @@ class Service:
     - ``headers``: mostly credentials. Every request has them, but only requests to this origin.
     - ``temporary``: the status codes of temporary errors.
     - ``external``: whether it may be outside the company's network, so that ``HTTPS_PROXY`` applies.
+    - ``prefers_direct``: whether that proxy is used only if a direct connection fails.
     """
 
     name: str
@@ -127,6 +128,7 @@ class Service:
     limits: Limits = Limits()
     temporary: frozenset[int] = TEMPORARY_STATUSES
     external: bool = False
+    prefers_direct: bool = False
 
 
 class ServiceError(MeshdError):
@@ -271,6 +273,8 @@ def to_service_error(service: Service, error: MeshdError) -> ServiceError:
             problem, hint = f"refused the TLS handshake: {alert}", _alert_hint(alert)
         case TunnelFailed(), _:
             hint = "check HTTPS_PROXY and the rules of that proxy, or add the host to NO_PROXY"
+            if service.prefers_direct:
+                hint = "check that it runs, and that HTTPS_PROXY or a direct connection can reach it"
             return ServiceError(service.name, f"is unreachable: {error}", hint=hint, temporary=True, unsent=True)
         case IdentityError(), _:
             problem = f"did not prove its identity: {error}"

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Final, cast
+from typing import TYPE_CHECKING, Final, cast
 
 import attrs
 import trio
@@ -49,6 +49,9 @@ from meshd.proxy.tunnels.wire import (
     make_ticket,
 )
 
+if TYPE_CHECKING:
+    from meshd.net.clients.tunnel import TunnelDialer
+
 _log = logging.getLogger(__name__)
 
 CONNECT_TIMEOUT: Final = 2.5
@@ -67,13 +70,16 @@ NO_GATEWAY: Final = "no gateway takes tunnels: start one with `meshd gateway --t
 
 FindDestination = Callable[[int], Address | None]
 """For the port of an endpoint: the address that a captured connection would have; None for the sidecar's own port."""
+Connect = Callable[[], Awaitable[Connection]]
+"""Opens another connection on the way of a link."""
 
 
 class _Session:
     """One link to a gateway, with its connections."""
 
-    def __init__(self, link: Link, welcome: Welcome) -> None:
+    def __init__(self, link: Link, welcome: Welcome, connect: Connect) -> None:
         self.link = link
+        self._connect = connect
         self.id = bytes.fromhex(welcome.session)
         self._key = bytes.fromhex(welcome.key)
         self._tickets = 0
@@ -87,9 +93,9 @@ class _Session:
         self.opening: set[trio.CancelScope] = set()
         """The calls that have no connection yet. They end with the link."""
 
-    async def open(self, network: Network, purpose: Purpose) -> Connection:
+    async def open(self, purpose: Purpose) -> Connection:
         """A connection to the gateway, after its ticket. The caller sets the deadline."""
-        connection = await network.connect(self.link.connection.peer)
+        connection = await self._connect()
         if (sock := socket_of(connection)) is not None:
             sock.keep_alive(*KEEPALIVE)
         self._tickets += 1
@@ -132,6 +138,8 @@ class _Tunnel:
     calls_wait_until: float = -math.inf
     addresses: Sequence[Address] = ()
     """Where the last link was opened."""
+    proxy: Network | None = None
+    """The forward proxy that it has used."""
 
     def is_silent(self) -> bool:
         """Whether its link is silent, so that its connections end unless a new link opens in time."""
@@ -146,8 +154,15 @@ class _Tunnel:
 class TunnelClient:
     """The tunnels of ``--tunnel``. It is also the engine's ``Network``, which sends calls through them."""
 
-    def __init__(self, network: Network, find_destination: FindDestination, on_return: Callable[[], None]) -> None:
+    def __init__(
+        self,
+        network: Network,
+        find_destination: FindDestination,
+        on_return: Callable[[], None],
+        proxy_dialer: TunnelDialer | None,
+    ) -> None:
         """``on_return`` is called when a gateway is reachable again after a link has failed."""
+        self._proxy_dialer = proxy_dialer
         self._on_return = on_return
         self._network = network
         self.find_destination = find_destination
@@ -216,7 +231,7 @@ class TunnelClient:
         with trio.CancelScope() as scope:
             session.opening.add(scope)
             try:
-                connection = await session.open(self._network, Purpose.CALL)
+                connection = await session.open(Purpose.CALL)
             finally:
                 session.opening.remove(scope)
             session.track(connection)
@@ -261,6 +276,10 @@ class TunnelClient:
 
     async def _dial(self, tunnel: _Tunnel, previous: _Session | None, engine: Engine) -> _Session:
         connection = await self._connect(tunnel, engine)
+        if tunnel.proxy is None:
+            connect = partial(self._network.connect, connection.peer)
+        else:
+            connect = partial(tunnel.proxy.connect, self._address_of(tunnel.gateway))
         previous_id = "" if previous is None else previous.id.hex()
         try:
             with trio.move_on_after(HANDSHAKE_TIMEOUT):
@@ -275,28 +294,31 @@ class TunnelClient:
                     self._on_return()
                 hello = Hello(self.node, connection.local.host, previous_id, tunnel.lost)
                 await connection.send(encode_message(hello))
-                return _create_session(connection, await receive_message(connection, Welcome), previous)
+                return _create_session(connection, await receive_message(connection, Welcome), previous, connect)
             raise ConnectionLost(f"no handshake within {HANDSHAKE_TIMEOUT:g} s")  # noqa: TRY301 - closes as the others
         except BaseException:
             connection.close()
             raise
 
     async def _connect(self, tunnel: _Tunnel, engine: Engine) -> Connection:
-        hint = "check that the gateway runs at this host, and that its firewall allows the port"
         if tunnel.is_silent():
             # The end of an outage must be noticed at once. DNS and TCP would repeat a lost packet only after seconds.
             timeout = DEAD_AFTER - REDIAL_AFTER
             attempts = [*tunnel.addresses] * math.ceil(timeout / ATTEMPT_DELAY)
-        else:
-            timeout, address = CONNECT_TIMEOUT, self._address_of(tunnel.gateway)
+            return await _connect_within(timeout, tunnel.proxy or self._network, attempts)
+        address = self._address_of(tunnel.gateway)
+
+        async def connect_directly() -> Connection:
             hosts = interleave_families(await engine.deps.resolver.resolve(address.host))
-            attempts = tunnel.addresses = [Address(each, address.port) for each in hosts]
-        with trio.move_on_after(timeout):
-            try:
-                return await connect_first(self._network, attempts)
-            except ConnectionLost as error:
-                raise ConnectionLost(f"{error}; {hint}") from error
-        raise ConnectionLost(f"no connection within {timeout:g} s; {hint}")
+            tunnel.addresses = [Address(each, address.port) for each in hosts]
+            return await _connect_within(CONNECT_TIMEOUT, self._network, tunnel.addresses)
+
+        if self._proxy_dialer is None:
+            return await connect_directly()
+        connection, tunnel.proxy = await self._proxy_dialer.connect_either(address, connect_directly)
+        if tunnel.proxy is not None:
+            tunnel.addresses = [address]
+        return connection
 
     async def _run_session(self, tunnel: _Tunnel, session: _Session, engine: Engine) -> None:
         if self.is_leaving:
@@ -351,7 +373,7 @@ class TunnelClient:
         try:
             with suppress(*CONNECTION_ERRORS, trio.TooSlowError):
                 with trio.fail_after(HANDSHAKE_TIMEOUT):
-                    connection = await session.open(self._network, Purpose.SPARE)
+                    connection = await session.open(Purpose.SPARE)
                 port, connection.peer = decode_caller(await receive_exactly(connection, CALLER.size))
                 with trio.fail_after(HANDSHAKE_TIMEOUT):
                     hello = await peek_hello(connection)
@@ -364,11 +386,21 @@ class TunnelClient:
                 connection.close()
 
 
-def _create_session(connection: Connection, welcome: Welcome, previous: _Session | None) -> _Session:
+async def _connect_within(seconds: float, network: Network, addresses: Sequence[Address]) -> Connection:
+    hint = "check that the gateway runs at this host, and that its firewall allows the port"
+    with trio.move_on_after(seconds):
+        try:
+            return await connect_first(network, addresses)
+        except ConnectionLost as error:
+            raise ConnectionLost(f"{error}; {hint}") from error
+    raise ConnectionLost(f"no connection within {seconds:g} s; {hint}")
+
+
+def _create_session(connection: Connection, welcome: Welcome, previous: _Session | None, connect: Connect) -> _Session:
     if welcome.refused:
         raise ConnectionLost(welcome.refused)
     try:
-        session = _Session(Link(connection), welcome)
+        session = _Session(Link(connection), welcome, connect)
     except ValueError as error:
         raise ConnectionLost("the gateway's response is invalid") from error
     if previous is not None and welcome.kept:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.app.environment_file import parse_variables
+from meshd.cli.join import units
 from meshd.cli.join.units import plan_sidecar
 from meshd.net.address import Address
 from tests.support.system.programs import finished_forked
@@ -56,3 +57,22 @@ def test_without_the_units_the_token_is_not_sent(tmp_path):
 def test_a_machine_behind_nat_gets_a_tunnel():
     unit = plan_sidecar("default", "reviews", UPSTREAM, {}, lambda _port: False, tunnel=True)
     assert parse_variables(unit.settings)["MESHD_SIDECAR_TUNNEL"] == "true"
+
+
+@pytest.mark.parametrize("file", ["gateway.env", "sidecar-reviews.env"])
+def test_a_unit_gets_the_forward_proxy_of_the_command(tmp_path, monkeypatch, file):
+    monkeypatch.setattr(units, "SETTINGS", tmp_path)
+    monkeypatch.setattr(units, "_start", lambda *_: 1)
+    monkeypatch.setenv("HTTPS_PROXY", "http://corp\\anna:a%40'b@proxy:3128")
+    monkeypatch.setenv("NO_PROXY", "a.test,\n 10.0.0.0/8")
+    path = tmp_path / file
+    path.write_text("MINE=1")
+    for _ in range(2):
+        if file == "gateway.env":
+            units.start_gateway()
+        else:
+            units.start_sidecar("default", "reviews", UPSTREAM, tunnel=True)
+    variables = parse_variables(path.read_text())
+    assert (variables["MINE"], variables["NO_PROXY"]) == ("1", "a.test,10.0.0.0/8")
+    assert variables["HTTPS_PROXY"] == "http://corp%5Canna:a%40%27b@proxy:3128"
+    assert (path.read_text().count("HTTPS_PROXY"), path.stat().st_mode & 0o777) == (1, 0o600)

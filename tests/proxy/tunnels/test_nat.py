@@ -14,26 +14,18 @@ import pytest
 import trustme
 
 from tests.support.system.machines import NetworkMachine
-from tests.support.system.namespaces import PATH, reason_against
-from tests.support.system.nat import GATEWAY, SERVER, HomeNetwork, open_home_network
+from tests.support.system.namespaces import PATH
+from tests.support.system.nat import GATEWAY, SERVER, SIDECAR, SITE, HomeNetwork, network
 from tests.support.system.programs import until
 
-SITE = f"python {Path(__file__).with_name('home_site.py')}"
+__all__ = ["network"]
+
 HOST = "home.example"
 CURL = f"curl -sS --max-time 60 --cacert root.pem --resolve {HOST}:443:{SERVER}"
-SIDECAR = "meshd sidecar --tunnel --upstream :8080 --service site --access-log off"
 POSTGRES = max(Path("/usr/lib/postgresql").glob("*/bin"), default=None)
 AS_NOBODY = "setpriv --reuid nobody --regid nogroup --clear-groups"
 
 pytestmark = pytest.mark.slow
-
-
-@pytest.fixture
-def network(tmp_path: Path) -> Iterator[HomeNetwork]:
-    if reason := reason_against() or ("" if shutil.which("curl") else "needs curl"):
-        pytest.skip(reason)
-    with open_home_network(tmp_path) as opened:
-        yield opened
 
 
 @pytest.fixture

@@ -3,20 +3,25 @@
 from __future__ import annotations
 
 import json
+import shutil
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import attrs
+import pytest
 
 from tests.support.system.machines import NetworkMachine
-from tests.support.system.namespaces import Namespace, connect, make, unmake
+from tests.support.system.namespaces import Namespace, connect, make, reason_against, unmake
+from tests.support.system.paths import ROOT
 
 SERVER = "198.51.100.1"
 ROUTER = "198.51.100.2"
 HOME = "192.168.1.10"
 TUNNEL_PORT = 15009
 GATEWAY = f"meshd gateway --tunnels {TUNNEL_PORT} --access-log off"
+SIDECAR = "meshd sidecar --tunnel --upstream :8080 --service site --access-log off"
+SITE = f"python {ROOT}/tests/proxy/tunnels/home_site.py"
 
 
 @attrs.frozen
@@ -61,12 +66,20 @@ def open_home_network(directory: Path) -> Iterator[HomeNetwork]:
             (server, f"iptables -A INPUT -i mesh0 -p tcp -m multiport ! --dports 15012,{TUNNEL_PORT},443 -j DROP"),
         ):
             namespace.run(*command.split())
-        network = HomeNetwork(
+        machines = HomeNetwork(
             NetworkMachine(server, directory / "server"), NetworkMachine(home, directory / "home"), router
         )
-        stack.callback(network.server.stop)
-        stack.callback(network.home.stop)
-        (network.server.home / "store").mkdir()
-        network.server.start("exec meshd control --store store")
-        network.server.run("test -e run/control.json")
-        yield network
+        stack.callback(machines.server.stop)
+        stack.callback(machines.home.stop)
+        (machines.server.home / "store").mkdir()
+        machines.server.start("exec meshd control --store store")
+        machines.server.run("test -e run/control.json")
+        yield machines
+
+
+@pytest.fixture
+def network(tmp_path: Path) -> Iterator[HomeNetwork]:
+    if reason := reason_against() or ("" if shutil.which("curl") else "needs curl"):
+        pytest.skip(reason)
+    with open_home_network(tmp_path) as opened:
+        yield opened

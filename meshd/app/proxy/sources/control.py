@@ -200,9 +200,10 @@ def _agent_dependencies(
         # The control plane of this user may start later than this proxy.
         partial(find_local_token, access, os.environ),
         # Without an address in its flags, a sidecar follows the address of its machine.
-        own_address=find_route(access).source if identity.registration.anywhere else None,
+        own_address=find_route(access, deps.forward_proxy).source if identity.registration.anywhere else None,
         shared_parts=deps.shared_parts,
         neighbours=deps.neighbours,
+        proxy_dialer=deps.proxy_dialer(),
     )
 
 

@@ -120,7 +120,8 @@ class SidecarSources:
         advertised = None
         if inbound is not None:
             advertised = _advertised_address(settings, inbound)
-            address = advertised or Address(find_route(access).first_source, inbound.port)
+            forward_proxy = self.parts.deps.forward_proxy
+            address = advertised or Address(find_route(access, forward_proxy).first_source, inbound.port)
         registration = Registration(
             service=workload.service,
             labels=workload.labels,
