@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import re
+import string
 from typing import Annotated, Final
+from urllib.parse import quote
 
 import typer
 
@@ -49,6 +51,14 @@ def intercept(
             help="Forward a local port to a service of the namespace, such as its database (repeatable).",
         ),
     ] = None,
+    path: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--path",
+            metavar="PATH",
+            help="Also take all requests below this path that have no mark, such as webhooks (repeatable).",
+        ),
+    ] = None,
     new_mark: Annotated[
         bool,
         typer.Option("--new-mark", help="Replace your mark for this service. Earlier links and headers stop working."),
@@ -64,10 +74,10 @@ def intercept(
         ),
     ] = "",
 ) -> None:
-    """Run a local process in the place of a service, for marked requests only.
+    """Run a local process in the place of a service, for marked requests or one path.
 
     It prints a header and a link. Requests with this header, and those of a browser that has opened the link, go to your
-    process. All others go to the real service. The process has the service's identity, and calls the other services of
+    process. All others go to the real service, unless --path takes them. The process has the service's identity, and calls the other services of
     the namespace at $MESH_NAME_URL. The intercept ends with the process, whose exit code it returns.
 
     The namespace or the service must have the label meshd.dev/intercept: "true", and a gateway must accept tunnels.
@@ -87,7 +97,7 @@ def intercept(
     check_program(command[0])
     # Compose allows capital letters and underscores in names, which the mesh replaces.
     name, namespace = (each.lower().replace("_", "-") for each in (target[1], target[2] or "default"))
-    request = InterceptRequest(name, namespace, int(target[3] or 0))
+    request = InterceptRequest(name, namespace, int(target[3] or 0), _normalize_paths(path or []))
     access = require_access(control.partition(",")[0], fallback_hint="use `meshd run` for a mesh on this machine")
     plan = query_control_plane(api_service(access), InterceptPlan, "intercept", request, make_error=MeshdError)
     # The sidecars of the service may get their configuration from any of them.
@@ -100,3 +110,21 @@ def intercept(
         binds=tuple(bind or ()),
     )
     raise typer.Exit(run(settings, command, new_mark=new_mark))
+
+
+def _normalize_paths(texts: list[str]) -> tuple[str, ...]:
+    """The paths in the form that proxies compare."""
+    from meshd.net.http.paths import normalizer
+    from meshd.protocol.messages.intercepts import MAX_PATH_LENGTH, MAX_PATHS
+
+    normalize = normalizer("DECODE_AND_MERGE_SLASHES")
+    paths = []
+    for text in texts:
+        if not text.startswith("/") or re.search(r"[?#*]|%00", text):
+            problem = f"{text[:80]!r} is not a path: write it as /api/webhooks, without a host, a query or a wildcard"
+            raise typer.BadParameter(problem, param_hint="--path")
+        encoded = quote(text, safe=string.punctuation, errors="surrogateescape")
+        paths.append(normalize(encoded.encode()).decode().rstrip("/") or "/")
+    if len(paths) > MAX_PATHS or any(len(path) > MAX_PATH_LENGTH for path in paths):
+        raise typer.BadParameter(f"the limit is {MAX_PATHS} paths of {MAX_PATH_LENGTH} characters", param_hint="--path")
+    return tuple(dict.fromkeys(paths))

@@ -114,6 +114,7 @@ def test_the_terminal_belongs_to_a_debugger(tmp_path):
         mark = terminal.wait_for(r"header: +baggage: (\S+)\r")[1]
         assert terminal.wait_for(r"variables: (.*)\r")[1] == "MESH_API_PORT MESH_API_URL"
         assert (get(proxy, "/", mark), get(proxy, "/")) == ("laptop", "real")
+        terminal.wait_for(r"Requests go to your process at 127.0.0.1:\d+")
         pending = stack.enter_context(ThreadPoolExecutor()).submit(get, proxy, "/debug", mark)
         stack.callback(terminal.process.kill)
         terminal.wait_for(r"\(Pdb\)")
@@ -130,7 +131,8 @@ def test_the_terminal_belongs_to_a_debugger(tmp_path):
         terminal.process.terminate()
         assert terminal.process.wait(PATIENCE) == 128 + signal.SIGTERM
         assert get(proxy, "/", mark) == "real"
-        assert finished(tmp_path, "intercept", "api", "--", "sh", "-c", "exit 7")[0] == 7
+        code, text = finished(tmp_path, "intercept", "api", "--path", "/a//b/", "--", "sh", "-c", "exit 7")
+        assert (code, mark in text, "below /a/b come" in text) == (7, True, True), text
 
 
 @pytest.mark.long

@@ -57,6 +57,7 @@ from meshd.protocol.messages.intercepts import (
 )
 from meshd.protocol.messages.proxy import Registration
 from meshd.protocol.snapshot.names import CLEAR_VALUE, MARK_NAME
+from meshd.protocol.snapshot.root import Snapshot
 from meshd.units import SECONDS
 
 START_TIMEOUT: Final = 20 * SECONDS
@@ -108,7 +109,18 @@ class InterceptRole(SidecarRole):
             app_port=settings.upstream.port,
             app_host=settings.upstream.host,
             release=__version__,
+            intercept_paths=request.paths,
         )
+
+    def adapt(self, snapshot: Snapshot) -> Snapshot:
+        """Only the user's own command says which requests may arrive without a mark."""
+        snapshot = super().adapt(snapshot)
+        process = snapshot.process
+        if process is None:
+            return snapshot
+        paths = self._registration.intercept_paths
+        intercepts = (attrs.evolve(each, paths=paths) if each.callers else each for each in process.intercepts)
+        return attrs.evolve(snapshot, process=attrs.evolve(process, intercepts=tuple(intercepts)))
 
     def create_source(self, parts: ProxyParts) -> SnapshotSource:
         settings, workload = self.settings, self.settings.workload
@@ -176,8 +188,12 @@ def instructions(intercept: InterceptSettings) -> Iterator[str]:
         yield f"  link:    {site}?{MARK_NAME}={intercept.mark}"
     if sites:
         yield f"  unmark:  {sites[0]}?{MARK_NAME}={CLEAR_VALUE}"
+    for path in request.paths:
+        yield f"  path:    all requests below {path} come here too, from anybody and without a mark"
     for warning in plan.warnings:
-        yield f"warning: marked requests stay at an instance, because {warning}"
+        yield f"warning: requests stay at an instance, because {warning}"
+    for leak in plan.leaks:
+        yield f"warning: {leak}"
 
 
 def port_lines(report: PortReport) -> Iterator[str]:
@@ -185,7 +201,7 @@ def port_lines(report: PortReport) -> Iterator[str]:
     if report.address is None:
         return
     others = ", ".join(map(str, report.other_ports))
-    choice = f" It also listens at {others}: choose another port with --upstream." if others else ""
+    choice = f" It also listens at {others}, which --upstream can select." if others else ""
     yield f"Requests go to your process at {report.address}.{choice}"
     if report.protocol is PortProtocol.UNKNOWN:
         yield f"warning: {report.address} has not answered an HTTP request yet"

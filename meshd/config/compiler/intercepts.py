@@ -48,6 +48,9 @@ def with_intercepts(half: SnapshotHalf, view: ProxyView, own_labels: Iterable[tu
         if lease.host == scope.address or (scope.intercept and lease.namespace != scope.namespace):
             continue
         intercept = Intercept(lease.namespace, lease.operator, lease.digest)
+        if lease.paths:
+            service = service_host(lease.service, lease.namespace)
+            intercept = attrs.evolve(intercept, paths=lease.paths, service=service, port=lease.service_port)
         diverted = _diverted_clusters(lease, view) if may_divert else ()
         if diverted and (tunnels := view.mesh.tunnels) is not None:
             cluster, group = _tunnel_cluster(lease, tunnels.route, view)

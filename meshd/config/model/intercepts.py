@@ -11,7 +11,7 @@ from meshd.config.kinds.fields import Map
 from meshd.config.kinds.kubernetes import ConfigMap
 from meshd.config.model.discovery.tunnels import REGISTRATION
 from meshd.config.yaml.document import Document
-from meshd.protocol.messages.intercepts import ALLOW_LABEL, InterceptName
+from meshd.protocol.messages.intercepts import ALLOW_LABEL, InterceptName, InterceptRequest
 from meshd.protocol.messages.proxy import CONTROL_NAMESPACE, RegisteredWorkload, read, write
 from meshd.protocol.snapshot.tunnels import tunnel_host
 
@@ -32,6 +32,8 @@ class InterceptLease:
     host: str
     """With ``port``, the address of the developer's sidecar in the tunnel."""
     port: int
+    paths: tuple[str, ...] = ()
+    """It also gets the requests below these paths that have no mark."""
 
     @classmethod
     def of(cls, workload: RegisteredWorkload) -> InterceptLease | None:
@@ -49,7 +51,13 @@ class InterceptLease:
             service_account=workload.service_account,
             host=tunnel_host(workload.namespace, workload.service_account, workload.node),
             port=registration.inbound_port,
+            paths=registration.intercept_paths,
         )
+
+    @property
+    def request(self) -> InterceptRequest:
+        """What its command has asked for. Raises ConfigError for invalid paths."""
+        return InterceptRequest(self.service, self.namespace, self.service_port, self.paths)
 
     @property
     def target(self) -> str:

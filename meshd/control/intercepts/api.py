@@ -6,7 +6,7 @@ lease ends within one renewal when the credential or the permission does.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final, NoReturn
@@ -17,7 +17,7 @@ import trio
 from meshd.config.kinds.conversion import suggestion
 from meshd.config.model.discovery.services import HTTP_PORT, Service
 from meshd.config.model.hosts import service_host
-from meshd.config.model.intercepts import InterceptLease
+from meshd.config.model.intercepts import InterceptLease, leases_of
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.control.api.operator.credentials import OperatorAuthenticator
@@ -36,7 +36,8 @@ from meshd.control.audit import AuditLog, AuditWriteError
 from meshd.control.health.lines import MAX_DETAILS, first_details
 from meshd.control.instances.inventory import Inventory
 from meshd.control.instances.sidecars import NO_GATEWAY_HINT
-from meshd.control.intercepts.permission import diversion_problem, find_namespace, permitted_sidecars
+from meshd.control.intercepts.paths import path_conflict
+from meshd.control.intercepts.permission import diversion_problem, find_namespace, leak_warnings, permitted_sidecars
 from meshd.control.intercepts.sites import site_urls
 from meshd.control.peers.table import Peers
 from meshd.control.publisher import Publisher
@@ -55,8 +56,10 @@ from meshd.protocol.messages.proxy import CertificateRequest, RegisteredWorkload
 
 _OWN_FIELDS: Final = (
     "service_port", "inbound_port", "app_port", "app_host", "release", "healthy", "problem", "problem_kind",
+    "intercept_paths",
 )  # fmt: skip
 """What the sidecar of an intercept may register. With a service, labels or an address, it could pose as an instance."""
+_PATH_HINT: Final = "wait until that intercept has ended, or choose another --path"
 
 
 @attrs.define(eq=False, kw_only=True)
@@ -84,6 +87,9 @@ class Intercepts:
         target = f"{wanted.service}.{wanted.namespace}"
         try:
             permitted = self._permitted(operator, wanted.service, wanted.namespace)
+            # A lease of the same operator may be that of a killed command, which the new one replaces.
+            if conflict := self._path_conflict(wanted, lambda lease: lease.operator != operator.name):
+                raise Refusal(403, "path_taken", f"{conflict}: {_PATH_HINT}")  # noqa: TRY301 - for the audit log
         except Refusal as refusal:
             if refusal.status == 403:
                 self.audit.write("intercept_refused", by=operator.name, service=target, why=refusal.message)
@@ -91,7 +97,7 @@ class Intercepts:
         mesh, host = self._mesh(), service_host(wanted.service, wanted.namespace)
         _check_port(self._service(wanted.service, wanted.namespace), wanted.port)
         sidecars = self._sidecars(host)
-        problems = self._diversion_problems(sidecars, wanted.namespace)
+        problems = self._diversion_problems(sidecars, wanted)
         if len(problems) == len(sidecars):
             raise Refusal(400, "no_diversion", f"no sidecar of {target} supports intercepts; {problems[0]}")
         gateways = [node for node in self.nodes.local_and_remote if node.workload.registration.kind == "gateway"]
@@ -105,6 +111,7 @@ class Intercepts:
             sites=site_urls(mesh, host, listen_ports),
             warnings=problems[:MAX_DETAILS],
             control_planes=tuple(each.address for each in self.separate_peers.running) if self.separate_peers else (),
+            leaks=tuple(leak_warnings(self.nodes.local_and_remote, wanted.namespace)),
         )
         return uncached_response(write(plan))
 
@@ -178,6 +185,8 @@ class Intercepts:
         assert lease is not None
         if self._started.get(key) == lease:
             return
+        if conflict := self._conflict_of(lease):
+            raise Refusal(409, "path_taken", f"{conflict}: {_PATH_HINT}")
         others = [each.operator for other, each in self._started.items() if other != key]
         held = others.count(lease.operator)
         if is_share_used(held, MAX_INTERCEPTS - len(others)):
@@ -214,6 +223,8 @@ class Intercepts:
                 self._record("intercept_ended", key, lease, why=reason)
 
     def _record(self, event: str, key: NodeKey, lease: InterceptLease, **fields: str) -> None:
+        if lease.paths:
+            fields["paths"] = " ".join(lease.paths)
         self.audit.write(event, by=lease.operator, service=lease.target, node=key.name, **fields)
 
     # Decisions.
@@ -259,9 +270,22 @@ class Intercepts:
         keys = (each.proxy for each in self.inventory.of(host) if each.proxy is not None and not each.is_gateway)
         return list(filter(None, (self.nodes.get(key) or self.nodes.remote.get(key) for key in keys)))
 
-    def _diversion_problems(self, sidecars: Sequence[Node], namespace: str) -> tuple[str, ...]:
-        document = find_namespace(self.nodes.documents, namespace)
-        return tuple(filter(None, (diversion_problem(each, document) for each in sidecars)))
+    def _diversion_problems(self, sidecars: Sequence[Node], wanted: InterceptRequest) -> tuple[str, ...]:
+        document = find_namespace(self.nodes.documents, wanted.namespace)
+        problems = (diversion_problem(each, document, has_paths=bool(wanted.paths)) for each in sidecars)
+        return tuple(filter(None, problems))
+
+    def _conflict_of(self, lease: InterceptLease) -> str:
+        return self._path_conflict(lease.request, lambda other: other.host != lease.host)
+
+    def _path_conflict(self, wanted: InterceptRequest, counts: Callable[[InterceptLease], bool]) -> str:
+        def instances(service: str) -> set[NodeKey]:
+            return {node.key for node in self._sidecars(service_host(service, wanted.namespace))}
+
+        if not wanted.paths:
+            return ""
+        leases = filter(counts, leases_of(node.workload for node in self.nodes.intercepts))
+        return path_conflict(wanted, leases, lambda one, other: bool(instances(one) & instances(other)))
 
     def check(self) -> Iterator[Line]:
         """Yield a line for each intercept of the mesh."""
@@ -273,12 +297,17 @@ class Intercepts:
     def _line(self, node: Node) -> Line:
         lease = InterceptLease.of(node.workload)
         assert lease is not None
-        text = f"{lease.operator} intercepts the marked requests to {lease.target} (node {node.key.name})"
+        paths = f", and all requests below {' and '.join(lease.paths)}" if lease.paths else ""
+        text = f"{lease.operator} intercepts the marked requests to {lease.target}{paths} (node {node.key.name})"
+        if conflict := self._conflict_of(lease):
+            # Two control planes have accepted them at the same moment.
+            return Line(INTERCEPTS, WARNING, f"{text}, but {conflict}", hint="end one of the two intercepts")
         closed_since = self._closed_since.get(node.key)
         if closed_since is None:
             sidecars = self._sidecars(service_host(lease.service, lease.namespace))
-            problems = first_details(self._diversion_problems(sidecars, lease.namespace))
-            return Line(INTERCEPTS, OK, f"{text}, but not at all instances" if problems else text, problems)
+            problems = first_details(self._diversion_problems(sidecars, lease.request))
+            leaks = leak_warnings(self.nodes.local_and_remote, lease.namespace)
+            return Line(INTERCEPTS, OK, f"{text}, but not at all instances" if problems else text, (*problems, *leaks))
         if trio.current_time() < closed_since + RESTART_PERIOD:
             return Line(INTERCEPTS, OK, f"{text}, but its tunnel is not open yet")
         hint = "check that the developer's machine reaches the --tunnels port of a running gateway"

@@ -1,8 +1,8 @@
-"""Decides whether an operator may intercept a service. Pure."""
+"""Decides whether an operator may intercept a service, and which proxies do not support this. Pure."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from meshd.config.kinds.registry import CORE
@@ -11,10 +11,11 @@ from meshd.config.yaml.document import Document
 from meshd.control.api.operator.credentials import OWNER, check_role
 from meshd.control.api.operator.roles import Operator, Role
 from meshd.control.api.requests import Refusal
+from meshd.control.health.lines import first_details
 from meshd.control.registry.status import Node
 from meshd.protocol.messages.intercepts import ALLOW_LABEL
 from meshd.protocol.messages.proxy import CONTROL_NAMESPACE
-from meshd.protocol.snapshot.formats import FIRST_FORMAT
+from meshd.protocol.snapshot.formats import FIRST_FORMAT, FORMAT
 
 OPERATORS_ANNOTATION: Final = "meshd.dev/intercept-operators"
 """Of a Namespace: the only operators who may intercept there, with any role."""
@@ -69,7 +70,7 @@ def _opening_hint(namespace: Document | None, sidecar: Node) -> str:
     return f"add this resource to the store: {resource}"
 
 
-def diversion_problem(sidecar: Node, namespace: Document | None) -> str:
+def diversion_problem(sidecar: Node, namespace: Document | None, *, has_paths: bool = False) -> str:
     """Why a sidecar sends marked requests to its own application; "" if it can send them to an intercept."""
     if not _is_open(sidecar, namespace):
         return (
@@ -77,4 +78,26 @@ def diversion_problem(sidecar: Node, namespace: Document | None) -> str:
         )
     if sidecar.scope.envoy:
         return f"{sidecar.full_name} runs Envoy: start it without --envoy"
-    return f"{sidecar.full_name} has an older release: upgrade it" if sidecar.scope.reads < FIRST_FORMAT else ""
+    # COMPAT(0.9.0): its sidecars know no paths.
+    needed = FORMAT if has_paths else FIRST_FORMAT
+    return f"{sidecar.full_name} has an older release: upgrade it" if sidecar.scope.reads < needed else ""
+
+
+def leak_warnings(proxies: Iterable[Node], namespace: str) -> Iterator[str]:
+    """Name the gateways, and the sidecars of a namespace, through which parts of its intercepts can leave the mesh."""
+    older, envoys = [], []
+    for proxy in proxies:
+        is_gateway = proxy.workload.registration.kind == "gateway"
+        # COMPAT(0.9.0): its proxies leave marks and cache headers as they are.
+        if proxy.scope.reads < FORMAT and (is_gateway or proxy.workload.namespace == namespace):
+            older.append(proxy.full_name)
+        elif proxy.scope.envoy and is_gateway:
+            envoys.append(proxy.full_name)
+    if older:
+        yield f"an older release sends marks to outside hosts, and lets caches store their responses: upgrade {_list(older)}"
+    if envoys:
+        yield f"Envoy ignores links, and its routes can let caches store marked responses: run {_list(envoys)} without --envoy"
+
+
+def _list(names: list[str]) -> str:
+    return ", ".join(first_details(sorted(names)))

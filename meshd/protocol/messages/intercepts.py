@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 import attrs
 
-from meshd.protocol.messages.validators import at_most, between
+from meshd.protocol.messages.validators import at_most, between, matching
 from meshd.protocol.snapshot.names import INTERCEPT_SERIAL_TAG
 from meshd.units import MINUTES
 
@@ -22,7 +22,11 @@ ALLOW_LABEL: Final = "meshd.dev/intercept"
 CERTIFICATE_TTL: Final = 10 * MINUTES
 MAX_INTERCEPTS: Final = 100
 """For the whole mesh. Each one costs a request with a mark one hash at most."""
+MAX_PATHS: Final = 8
+MAX_PATH_LENGTH: Final = 200
+"""The limits of ``--path``. Each proxy compares these paths with each request."""
 
+_PATH: Final = re.compile(rf"/[!-~]{{0,{MAX_PATH_LENGTH - 1}}}")
 _SERIAL_TAG: Final = INTERCEPT_SERIAL_TAG.hex()
 SERIAL_PREFIX_LENGTH: Final = 28
 """In hexadecimal digits. The other 48 bits of a serial number tell the certificates of one intercept apart."""
@@ -58,6 +62,11 @@ def mark_digest(operator: str, mark: bytes) -> str:
     return hashlib.sha256(b"%b %b" % (operator.encode(), mark)).hexdigest()[:_DIGEST_LENGTH]
 
 
+def is_below(path: str, parent: str) -> bool:
+    """Whether a normalized path is another one, or continues it with more segments."""
+    return f"{path}/".startswith(f"{parent.removesuffix('/')}/")
+
+
 def serial_prefix(node: str) -> str:
     """The first hexadecimal digits of the serial numbers of an intercept's certificates."""
     return (_SERIAL_TAG + hashlib.sha256(node.encode()).hexdigest())[:SERIAL_PREFIX_LENGTH]
@@ -76,6 +85,10 @@ class InterceptRequest:
     namespace: str = attrs.field(validator=at_most(253))
     port: int = attrs.field(default=0, validator=between(0, 65535))
     """A port of the service; 0 for all with HTTP."""
+    paths: tuple[str, ...] = attrs.field(
+        default=(), validator=attrs.validators.deep_iterable(matching(_PATH, "a path"), at_most(MAX_PATHS))
+    )
+    """The normalized paths below which it wants all requests."""
 
 
 @attrs.frozen
@@ -91,3 +104,5 @@ class InterceptPlan:
     warnings: tuple[str, ...] = ()
     control_planes: tuple[str, ...] = ()
     """The addresses of the other control planes at which the sidecar must also register."""
+    leaks: tuple[str, ...] = ()
+    """A warning about each kind of proxy that does not keep the intercept inside the mesh."""

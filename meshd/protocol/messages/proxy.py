@@ -233,6 +233,10 @@ class Registration:
     """Where sidecars reach that port; "" for the host at which they reach the control plane."""
     open_tunnels: tuple[str, ...] | None = attrs.field(default=(), validator=_TUNNEL_COUNT)
     """The ``TunnelPermit.host`` of each tunnel that works. None keeps the list of the process before a hot restart."""
+    intercept_paths: tuple[str, ...] = attrs.field(
+        default=(), validator=attrs.validators.deep_iterable(at_most(KIB), at_most(64))
+    )
+    """The ``paths`` of an ``InterceptRequest``, whose limits apply."""
 
     @property
     def fault(self) -> ApplicationFault | None:

@@ -64,6 +64,7 @@ class Gate:
 
 GATES: Final[tuple[Gate, ...]] = (
     Gate("", 15, "TunnelGateway.node", protects=False),
+    Gate("", 15, "Intercept.paths", "Intercept.service", "Intercept.port", "Registration.intercept_paths", protects=False),
 )  # fmt: skip
 
 

@@ -214,6 +214,11 @@ class Intercept:
     cluster: str = ""
     callers: tuple[str, ...] = ()
     """In the developer's sidecar: the identities of the service, without the trust domain."""
+    paths: tuple[str, ...] = ()
+    """It also gets the requests below these paths that have no mark."""
+    service: str = ""
+    port: int = 0
+    """With ``paths``: the host and the port by which callers recognize these requests. 0 stands for all ports."""
 
 
 @attrs.frozen

@@ -147,11 +147,10 @@ def _plan_marked(
     create_attempts: AttemptsFactory | None,
 ) -> tuple[RoutePlan, AttemptsFactory | None]:
     """The plan and the attempts of a developer's request (``intercepts.py``)."""
-    headers = exchange.request.headers
     retry = plan.retry
     if retry is not None and retry.policy.per_try_timeout:
         retry = RetryPlan.of(attrs.evolve(retry.policy, per_try_timeout=0.0))
-    intercept = intercepts.diversion(headers, upstream.cluster.name)
+    intercept = intercepts.diversion(exchange.request, upstream.cluster.name)
     tunnel = None if intercept is None else exchange.config.upstream(intercept.cluster)
     if intercept is not None and tunnel is not None:
         create_attempts = partial(_DivertedAttempts, intercepts=intercepts, tunnel=tunnel, operator=intercept.operator)

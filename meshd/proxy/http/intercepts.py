@@ -1,4 +1,4 @@
-"""Finds the requests with the mark of a ``meshd intercept``, for the forwarder. Pure.
+"""Finds the requests with the mark or the path of a ``meshd intercept``, for the forwarder. Pure.
 
 The service's own sidecar sends them to the developer's machine, as its last step. So routes and policies apply as always,
 callers need not know the intercept, and the real application is at hand when that machine does not respond.
@@ -13,11 +13,13 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
+from meshd.errors import ProtocolError
 from meshd.grouping import grouped
-from meshd.net.http.headers import Headers
-from meshd.protocol.messages.intercepts import mark_digest
+from meshd.net.http.headers import Headers, RequestHead
+from meshd.net.http.paths import normalizer
+from meshd.protocol.messages.intercepts import is_below, mark_digest
 from meshd.protocol.snapshot.matches import Direction
-from meshd.protocol.snapshot.names import CALLER_HEADER
+from meshd.protocol.snapshot.names import CALLER_HEADER, inbound_cluster, parse_cluster_name
 from meshd.protocol.snapshot.root import Intercept
 from meshd.request.exchange import Exchange, Marked, Reply
 from meshd.request.marks import ReceivedMarks, marks_in, set_marks
@@ -26,11 +28,12 @@ _CALLER: Final = CALLER_HEADER.encode()
 _FIRST_CALLER: Final = b"x-meshd-intercepted-caller"
 """Carries ``CALLER_HEADER`` to the developer's sidecar, whose own caller is the service's sidecar."""
 _MIRRORED: Final = b"x-envoy-internal"
+_normalize: Final = normalizer("DECODE_AND_MERGE_SLASHES")
 
 _STRANGER: Final = Reply(
     403,
     detail="intercept_refused",
-    reason="an intercept accepts only requests with its mark, and only from the sidecars of its service",
+    reason="an intercept accepts only requests with its mark or its path, and only from the sidecars of its service",
 )
 
 
@@ -40,6 +43,7 @@ class Intercepts:
     def __init__(self, intercepts: Sequence[Intercept]) -> None:
         self._by_digest = grouped((each.digest, each) for each in intercepts)
         self._operators = tuple({each.operator for each in intercepts})
+        self._with_paths = tuple(each for each in intercepts if each.paths)
         self._own = next((each for each in intercepts if each.callers), None)
         """Set in the developer's sidecar."""
         self.only_namespace = "" if self._own is None else self._own.namespace
@@ -58,12 +62,20 @@ class Intercepts:
         """Whether an intercept has this mark."""
         return any(self._of_marks((mark,)))
 
-    def diversion(self, headers: Headers, cluster: str) -> Intercept | None:
-        """The intercept that gets a request in the place of this cluster."""
-        if headers.has(_MIRRORED):
+    def _of_path(self, request: RequestHead) -> list[Intercept]:
+        """The intercepts that have the path of a request, for any service."""
+        if not self._with_paths:
+            return []
+        path = request.path.decode("latin-1")
+        return [each for each in self._with_paths if any(_is_inside(path, parent) for parent in each.paths)]
+
+    def diversion(self, request: RequestHead, cluster: str) -> Intercept | None:
+        """The intercept that gets a request in the place of this cluster. A mark counts before a path."""
+        if request.headers.has(_MIRRORED):
             # The developer's process would get the request twice. Envoy and older callers leave the mark in a copy.
             return None
-        return next((each for each in self._of_request(headers) if cluster in each.diverted), None)
+        candidates = (*self._of_request(request.headers), *self._of_path(request))
+        return next((each for each in candidates if cluster in each.diverted), None)
 
     def admit(self, exchange: Exchange) -> Reply | None:
         """The first step for a request that is about to be forwarded. Returns the reply if it must not be."""
@@ -76,16 +88,20 @@ class Intercepts:
 
     def _admit_own(self, exchange: Exchange, own: Intercept) -> Reply | None:
         """Another caller would bypass the service's policies, and each service on a request's way sees the mark."""
-        headers, connection = exchange.request.headers, exchange.connection
+        request, connection = exchange.request, exchange.connection
         account = connection.principal.partition("/")[2] if connection.mtls else ""
-        if account not in own.callers or own not in self._of_request(headers):
+        is_wanted = own in self._of_request(request.headers) or own in self._of_path(request)
+        if account not in own.callers or not is_wanted:
             return _STRANGER
-        self.restore(headers)
+        self.restore(request.headers)
         return None
 
     def classify(self, exchange: Exchange) -> None:
-        """Decide whether a request is a developer's. It is called again after the filters, which may add a mark."""
-        if exchange.get_state(Marked) is None and any(self._of_request(exchange.request.headers)):
+        """Decide whether a request is a developer's. It is called again when its filters have run and its cluster is known."""
+        if exchange.get_state(Marked) is not None:
+            return
+        request = exchange.request
+        if any(self._of_request(request.headers)) or any(_leads_to(exchange, each) for each in self._of_path(request)):
             exchange.mark()
 
     def divert(self, headers: Headers) -> None:
@@ -95,6 +111,27 @@ class Intercepts:
     def restore(self, headers: Headers) -> None:
         """Undo ``divert``."""
         _rename(headers, _FIRST_CALLER, _CALLER)
+
+
+def _is_inside(path: str, parent: str) -> bool:
+    """Anybody can send such a request, and a development server may resolve ``/hooks/..%2Fadmin``, which the mesh keeps."""
+    if not is_below(path, parent):
+        return False
+    try:
+        return is_below(_normalize(path.encode("latin-1")).decode(), parent)
+    except ProtocolError:
+        return False
+
+
+def _leads_to(exchange: Exchange, intercept: Intercept) -> bool:
+    """Whether a request goes to the service of an intercept. A caller knows this only when it has chosen the cluster."""
+    connection = exchange.connection
+    if connection.direction is Direction.INBOUND:
+        return (exchange.cluster or inbound_cluster(connection.destination_port)) in intercept.diverted
+    cluster = parse_cluster_name(exchange.cluster)
+    if cluster is None or cluster.host != intercept.service:
+        return False
+    return not intercept.port or cluster.port == str(intercept.port)
 
 
 def _restore_cookie_marks(exchange: Exchange) -> None:

@@ -10,11 +10,18 @@ from meshd.config.yaml.document import Document
 from meshd.control.api.operator.credentials import OWNER
 from meshd.control.api.operator.roles import Operator, Role
 from meshd.control.api.requests import Refusal
-from meshd.control.intercepts.permission import OPERATORS_ANNOTATION, find_namespace, permitted_sidecars
+from meshd.control.intercepts.permission import (
+    OPERATORS_ANNOTATION,
+    diversion_problem,
+    find_namespace,
+    leak_warnings,
+    permitted_sidecars,
+)
 from meshd.control.registry.status import Node, NodeKey
 from meshd.control.sources.sidecars.workloads import Workload
 from meshd.protocol.messages.intercepts import ALLOW_LABEL
 from meshd.protocol.messages.proxy import CONTROL_NAMESPACE, Registration
+from meshd.protocol.snapshot.formats import FIRST_FORMAT
 
 OPEN = Document("Namespace", "v1", "", "staging", None, labels={ALLOW_LABEL: "true"})
 
@@ -51,3 +58,18 @@ def test_a_list_of_operators_excludes_everybody_else_but_the_owner():
         assert permitted_sidecars(operator, namespace, sidecars("staging")) == sidecars("staging")
     with pytest.raises(Refusal, match="bob may not intercept"):
         permitted_sidecars(Operator("bob", Role.ADMIN), namespace, sidecars("staging"))
+
+
+def test_proxies_that_cannot_keep_an_intercept_in_the_mesh_are_named():
+    def proxy(kind, namespace, **scope):
+        workload = Workload(namespace, "api", kind, Registration(kind))
+        return Node(NodeKey("", kind), workload, ProxyAttributes(namespace=namespace, **scope), math.inf)
+
+    older = [proxy(kind, name, reads=FIRST_FORMAT) for kind, name in (("gateway", "edge"), ("sidecar", "staging"))]
+    harmless = [proxy("gateway", "new"), proxy("sidecar", "other", reads=FIRST_FORMAT)]
+    assert list(leak_warnings([*harmless, proxy("sidecar", "staging", envoy=True)], "staging")) == []
+    of_older, of_envoy = leak_warnings([*older, *harmless, proxy("gateway", "envoy", envoy=True)], "staging")
+    assert of_older.endswith(f"upgrade {older[0].full_name}, {older[1].full_name}")
+    assert "gateway.envoy without --envoy" in of_envoy
+    assert diversion_problem(older[1], OPEN) == ""
+    assert "older release" in diversion_problem(older[1], OPEN, has_paths=True)

@@ -2,6 +2,7 @@
 
 import pytest
 
+from meshd.app.proxy.auto_upstream import NO_PORT
 from meshd.app.proxy.port_choice import PortProtocol
 from meshd.features.up.lines import OwnAddress, address_line, clean_line, format_record, is_notable, variable_notes
 from meshd.net.address import Address
@@ -45,6 +46,11 @@ def test_the_address_of_a_process(protocol, is_exposed, text):
     line = address_line("db", OwnAddress(Address("::1", 8000), is_exposed, PortProtocol(protocol)), 15080)
     assert text in line
     assert ("http://" in line) == (protocol == "http")
+
+
+def test_a_worker_without_a_port_is_mentioned_but_no_warning():
+    record = {"level": "warning", "message": NO_PORT}
+    assert (is_notable(record), format_record(record)) == (True, "it listens at no port for requests")
 
 
 def test_only_the_users_own_port_gets_a_note():

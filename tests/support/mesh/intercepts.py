@@ -108,15 +108,18 @@ class Laptop:
         finally:
             channel.close()
 
-    async def plan(self, service: str, namespace: str = "staging", port: int = 0) -> InterceptPlan:
+    async def plan(self, service: str, namespace: str = "staging", port: int = 0, paths=()) -> InterceptPlan:
         await self._mesh.settled()
-        request = InterceptRequest(service, namespace, port)
+        request = InterceptRequest(service, namespace, port, paths)
         return read(InterceptPlan, await self.ask("POST", "/v1/intercept", request, bearer=self.credential))
 
-    async def intercept(self, service: str, namespace: str = "staging", port: int = 0) -> Laptop:
-        plan = await self.plan(service, namespace, port)
+    async def intercept(
+        self, service: str, namespace: str = "staging", port: int = 0, *, paths=(), **settings
+    ) -> Laptop:
+        plan = await self.plan(service, namespace, port, paths)
         access = ControlAccess(f"https://{API}", self.credential, self._roots)
-        self.settings = InterceptSettings(InterceptRequest(service, namespace, port), plan, access, APPLICATION)
+        request = InterceptRequest(service, namespace, port, paths)
+        self.settings = InterceptSettings(request, plan, access, APPLICATION, **settings)
 
         def program(observer):
             return attrs.evolve(create_sidecar(self.settings), observers=(observer,))
