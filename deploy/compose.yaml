@@ -22,6 +22,8 @@
 #     MESHD_TUNNEL                     true: this machine is behind NAT, and joins through a tunnel
 #     MESHD_HTTPS_PROXY, MESHD_NO_PROXY  the forward proxy for meshd's own calls, and its exceptions
 #     MESHD_ADAPTERS                   the directory with your Python filters, such as ./adapters
+#     MESHD_LISTS, MESHD_REDIS_LOGINS  the directory with the files of AccessLists and Passwords; the file with Redis passwords
+#     MESHD_CONTROL_CERTIFICATE_TTL    the lifetime of certificates. Other flags of the control plane work in the same way.
 #     MESHD_IMAGE                      another image of meshd
 #     MESHD_OPEN_NETWORK               true: containers can reach each other before the agent runs
 
@@ -46,15 +48,26 @@ services:
       # Commands such as `meshd apply` write here, so that ./mesh has only your own files.
       MESHD_CONTROL_APPLIED: /var/lib/meshd/applied
       MESHD_CONTROL_DOCKER_NODES: "*"
-      MESHD_CONTROL_ACME: ${MESHD_ACME:-}
-      MESHD_CONTROL_ACME_DNS: ${MESHD_ACME_DNS:-}
-      MESHD_CONTROL_ACME_DNS_CREDENTIALS: ${MESHD_ACME_DNS_CREDENTIALS:-}
-      MESHD_CONTROL_ACME_DNS_DOMAINS: ${MESHD_ACME_DNS_DOMAINS:-}
-      MESHD_CONTROL_ACME_DNS_RESOLVER: ${MESHD_ACME_DNS_RESOLVER:-}
-      MESHD_CONTROL_ACME_DNS_ZONES: ${MESHD_ACME_DNS_ZONES:-}
-      MESHD_CONTROL_ACME_DNS_CHECK: ${MESHD_ACME_DNS_CHECK:-}
-      MESHD_CONTROL_ACME_DNS_WAIT: ${MESHD_ACME_DNS_WAIT:-}
-      MESHD_CONTROL_NOTIFY: ${MESHD_NOTIFY:-}
+      MESHD_CONTROL_ACME: ${MESHD_CONTROL_ACME:-${MESHD_ACME:-}}
+      MESHD_CONTROL_ACME_DNS: ${MESHD_CONTROL_ACME_DNS:-${MESHD_ACME_DNS:-}}
+      MESHD_CONTROL_ACME_DNS_CREDENTIALS: ${MESHD_CONTROL_ACME_DNS_CREDENTIALS:-${MESHD_ACME_DNS_CREDENTIALS:-}}
+      MESHD_CONTROL_ACME_DNS_DOMAINS: ${MESHD_CONTROL_ACME_DNS_DOMAINS:-${MESHD_ACME_DNS_DOMAINS:-}}
+      MESHD_CONTROL_ACME_DNS_RESOLVER: ${MESHD_CONTROL_ACME_DNS_RESOLVER:-${MESHD_ACME_DNS_RESOLVER:-}}
+      MESHD_CONTROL_ACME_DNS_ZONES: ${MESHD_CONTROL_ACME_DNS_ZONES:-${MESHD_ACME_DNS_ZONES:-}}
+      MESHD_CONTROL_ACME_DNS_CHECK: ${MESHD_CONTROL_ACME_DNS_CHECK:-${MESHD_ACME_DNS_CHECK:-}}
+      MESHD_CONTROL_ACME_DNS_WAIT: ${MESHD_CONTROL_ACME_DNS_WAIT:-${MESHD_ACME_DNS_WAIT:-}}
+      MESHD_CONTROL_NOTIFY: ${MESHD_CONTROL_NOTIFY:-${MESHD_NOTIFY:-}}
+      # A name without a value gets that of .env. The whole file is not passed, because a project has its own secrets there.
+      <<: {
+        MESHD_CONTROL_LOG_LEVEL, MESHD_CONTROL_LOG_FORMAT, MESHD_CONTROL_CONSOLE, MESHD_CONTROL_PRIVATE_CONSOLE,
+        MESHD_CONTROL_MESH_CONFIG, MESHD_CONTROL_MESH_NETWORKS, MESHD_CONTROL_REGISTRY, MESHD_CONTROL_CLUSTER,
+        MESHD_CONTROL_TRUST_DOMAIN, MESHD_CONTROL_CERTIFICATE_TTL, MESHD_CONTROL_BUNDLE_ENDPOINT_ID, MESHD_CONTROL_ABANDON_ROOT,
+        MESHD_CONTROL_CA_DIR, MESHD_CONTROL_CA_CERT, MESHD_CONTROL_CA_KEY, MESHD_CONTROL_CA_CHAIN, MESHD_CONTROL_CA_CRL,
+        MESHD_CONTROL_VAULT, MESHD_CONTROL_VAULT_LOGIN, MESHD_CONTROL_VAULT_CA, MESHD_CONTROL_VAULT_NAMESPACE, MESHD_CONTROL_VAULT_TTL,
+        MESHD_CONTROL_NODE_CA, MESHD_CONTROL_NODE_KUBERNETES, MESHD_CONTROL_NODE_ACCOUNT,
+        MESHD_CONTROL_NOTIFY_FILE, MESHD_CONTROL_NOTIFY_CA,
+        MESHD_CONTROL_ACME_DIRECTORY, MESHD_CONTROL_ACME_CA_FILE, MESHD_CONTROL_ACME_EAB_KID, MESHD_CONTROL_ACME_EAB_KEY_FILE,
+        MESHD_CONTROL_ACME_DNS_CREDENTIALS_FILE, MESHD_CONTROL_ACME_DNS_SECRET }
       HTTPS_PROXY: ${MESHD_HTTPS_PROXY:-}
       NO_PROXY: ${MESHD_NO_PROXY:-}
       # Printed commands need it, because the container does not know the addresses of the machine.
@@ -105,6 +118,10 @@ services:
       MESHD_AGENT_HTTP_PORT: ${MESHD_HTTP_PORT:-80}
       MESHD_AGENT_HTTPS_PORT: ${MESHD_HTTPS_PORT:-443}
       MESHD_AGENT_ADAPTERS: ${MESHD_ADAPTERS:+/adapters}
+      MESHD_AGENT_LISTS: ${MESHD_LISTS:+/lists}
+      MESHD_AGENT_REDIS_LOGINS: ${MESHD_REDIS_LOGINS:+/redis-logins}
+      MESHD_AGENT_LOG_LEVEL:
+      MESHD_AGENT_LOG_FORMAT:
       MESHD_AGENT_STATE: /agent/state
       HTTPS_PROXY: ${MESHD_HTTPS_PROXY:-}
       NO_PROXY: ${MESHD_NO_PROXY:-}
@@ -114,6 +131,8 @@ services:
     - mesh-state:/control:ro
     - mesh-agent:/agent
     - ${MESHD_ADAPTERS:-/dev/null}:/adapters:ro
+    - ${MESHD_LISTS:-/dev/null}:/lists:ro
+    - ${MESHD_REDIS_LOGINS:-/dev/null}:/redis-logins:ro
     tmpfs: [/run/meshd-agent, /var/lib/meshd]
     user: "0:0"
     network_mode: host

@@ -57,6 +57,8 @@ log = logging.getLogger(__name__)
 
 NO_TRUST = "the control plane cannot be authenticated: use --trust-bundle FILE or --ca-hash sha256:…"
 BUNDLE_REQUEST = ControlPlaneRequest(b"GET", "/v1/bundle")
+MAX_SHORT_BACKDATE = 3 * 60.0
+"""Seconds by which the validity of a short certificate can begin before its issue."""
 REPLACEMENT_TIMEOUT = 20.0
 """Seconds to replace a certificate whose root was removed. Afterwards the proxy drops the root without a replacement."""
 
@@ -103,6 +105,18 @@ class Enrolment:
         # The serial number of a certificate whose root was removed, and an event that starts a renewal at once.
         self._rootless_serial = ""
         self._renew_now = trio.Event()
+        self._ttl = 0
+
+    def set_ttl(self, seconds: int) -> None:
+        """Request this lifetime, or with 0 the default. A certificate with another one is replaced at once."""
+        identity = self._holder.current
+        if seconds == self._ttl:
+            return
+        self._ttl = seconds
+        # After a restart, the stored certificate already has it. The CA dates a certificate back.
+        excess = 0.0 if identity is None else identity.not_after - identity.not_before - seconds
+        if not 0 <= excess <= max(MAX_SHORT_BACKDATE, seconds / 10):
+            self._renew_now.set()
 
     def channel_trust(self) -> BootstrapTrust | None:
         """Return how the channel for certificates authenticates the control plane.
@@ -303,7 +317,7 @@ class Enrolment:
         self._pending_key = key
         request = CertificateRequest(
             key.csr_pem,
-            ttl=config.certificate_ttl,
+            ttl=self._ttl or config.certificate_ttl,
             namespace=config.namespace,
             service_account=config.service_account,
         )

@@ -249,6 +249,10 @@ class Agent:
         """Register and poll on new connections now, because the network has been interrupted."""
         self._present_connections.cancel()
 
+    def set_certificate_ttl(self, seconds: int) -> None:
+        """See ``Enrolment.set_ttl``."""
+        self._enrolment.set_ttl(seconds)
+
     def set_health(self, healthy: bool, problem: str = "", fault: ApplicationFault | None = None) -> None:  # noqa: FBT001
         """Report whether the application may receive requests, and its problem, if there is one."""
         line = mask_unprintable(problem[:MAX_REASON_LENGTH])

@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, Literal
 
 import attrs
 
-from meshd.app.limits import Setting
 from meshd.app.proxy.probes import AppProbes
 from meshd.net.address import Address
 from meshd.protocol.messages.scraping import ScrapingSettings
+from meshd.proxy.flags import Setting
 
 if TYPE_CHECKING:
     from meshd.app.proxy.port_choice import PortReport
@@ -131,6 +131,8 @@ class ProxySettings:
     state: Path | None = None
     limits: tuple[Setting, ...] = ()
     """The changed limits of ``--limit``. Others have the default of the role."""
+    default_limits: tuple[Setting, ...] = ()
+    """The defaults of its platform, which the configuration can change."""
     adapters: Path | None = None
     """The directory with this machine's Python files for policies; None: no such code runs."""
     lists: Path | None = None

@@ -687,7 +687,7 @@ class Pipes:
     """
 
     def __init__(self, limit: int) -> None:
-        self._limit = limit if hasattr(os, "splice") else 0
+        self.limit = limit
         self._free: list[Pipe] = []
         self.open = 0
         """The number of existing pipes."""
@@ -698,7 +698,7 @@ class Pipes:
         """Take an empty pipe, which must be returned with ``give`` or ``drop``. None when there is none."""
         if self._free:
             return self._free.pop()
-        pipe = _make_pipe() if self.open < self._limit else None
+        pipe = _make_pipe() if self.open < self.limit and hasattr(os, "splice") else None
         if pipe is None:
             self.refused += 1
         else:
@@ -707,7 +707,10 @@ class Pipes:
 
     def give(self, pipe: Pipe) -> None:
         """Return an empty pipe."""
-        self._free.append(pipe)
+        if self.open > self.limit:
+            self.drop(pipe)
+        else:
+            self._free.append(pipe)
 
     def drop(self, pipe: Pipe) -> None:
         """Return a pipe that may contain data."""

@@ -227,9 +227,9 @@ def compile_snapshot_observers(
 
 
 def _record_exchanges(recorder: Recorder, recorded: RecordedVersion, exchanges: Iterator[Exchange], now: float) -> None:
-    reader = recorder.reader(recorded.version)
-    assert reader is not None
-    reader.read(exchanges, now)
+    # The recorder may have been turned off since these exchanges began.
+    if (reader := recorder.reader(recorded.version)) is not None:
+        reader.read(exchanges, now)
 
 
 def _route_observers(router: Router, services: Services | None) -> Iterator[Observer]:

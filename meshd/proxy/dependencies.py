@@ -24,7 +24,8 @@ from meshd.protocol.snapshot.matches import Direction
 from meshd.proxy.addresses import Bindings, OwnConnections
 from meshd.proxy.downstream.plaintext import PlaintextClients
 from meshd.proxy.downstream.server_first import ServerFirstHistory
-from meshd.proxy.limits import Memory, NoOtherWorkers, OtherWorkers, ProxyLimits
+from meshd.proxy.flags import SIDECAR
+from meshd.proxy.limits import DnsLimits, Memory, NoOtherWorkers, OtherWorkers, ProxyLimits
 from meshd.proxy.tasks import BackgroundTasks
 from meshd.proxy.tls.provider import TlsProvider
 from meshd.request.exchange import ConnectionInfo, Subrequest, SubrequestResult
@@ -61,9 +62,9 @@ class BackgroundClient:
     send: Callable[[ConnectionInfo, Subrequest], Awaitable[SubrequestResult]] = attrs.field(init=False, repr=False)
 
 
-@attrs.frozen(eq=False)
+@attrs.define(eq=False, on_setattr=attrs.setters.frozen)
 class EngineDependencies:
-    """Created by ``app`` or by a test. It stays the same as long as the engine exists."""
+    """Created by ``app`` or by a test. Only the limits change, with ``Engine.set_limits``."""
 
     network: Network
     resolver: Resolver
@@ -75,8 +76,11 @@ class EngineDependencies:
     """Seconds since the epoch; only for access logs and certificates."""
     registry: Registry
     bindings: Bindings = Bindings()
-    limits: ProxyLimits = ProxyLimits()
-    http_limits: HttpLimits = HttpLimits(stream_idle_timeout=1 * HOURS)
+    limits: ProxyLimits = attrs.field(default=SIDECAR.proxy, on_setattr=attrs.setters.NO_OP)
+    http_limits: HttpLimits = attrs.field(default=SIDECAR.http, on_setattr=attrs.setters.NO_OP)
+    dns_limits: DnsLimits = attrs.field(default=SIDECAR.dns, on_setattr=attrs.setters.NO_OP)
+    limit_watchers: list[Callable[[], None]] = attrs.field(factory=list, init=False)
+    """Called after the limits have changed. A part that keeps the value of a limit adds its function."""
     memory: Memory = Memory(used=lambda: 0, shrink=lambda: None)
     """The memory use for ``ProxyLimits.memory``; unknown by default."""
     child_memory: set[Callable[[], int]] = attrs.field(factory=set)

@@ -41,6 +41,7 @@ from meshd.proxy.downstream.context import DownstreamContext
 from meshd.proxy.downstream.listeners import Acceptor, Acceptors, Sockets
 from meshd.proxy.downstream.monitor import EngineLoad, OverloadMonitor
 from meshd.proxy.downstream.review import ConnectionReview
+from meshd.proxy.flags import Limits
 from meshd.proxy.http.headers import RequestIds
 from meshd.proxy.http.logins import Logins
 from meshd.proxy.http.reading import hold_body
@@ -155,6 +156,25 @@ class Engine:
         if self.config is None:
             return SubrequestResult(failure="the proxy has no configuration yet")
         return await self.runtime.send_subrequest(self.config, connection, subrequest)
+
+    def set_limits(self, limits: Limits) -> None:
+        """Use these limits from now on. The next ``commit`` lets HTTP connections with the old ones end."""
+        deps = self.deps
+        if limits == Limits(deps.http_limits, deps.limits, deps.dns_limits):
+            return
+        deps.http_limits = limits.http
+        deps.limits = limits.proxy
+        deps.dns_limits = limits.dns
+        self.runtime.limits = limits.proxy
+        deps.window_budget.size = limits.proxy.h2_window_budget
+        deps.pipes.limit = limits.proxy.relay_pipes
+        deps.pipes.close()
+        deps.recorder.resize(limits.proxy.recorded)
+        self._context.admission.set_limits(limits.proxy)
+        self._upstreams.set_limits()
+        self._monitor.adopt_limits()
+        for watcher in deps.limit_watchers:
+            watcher()
 
     # Applying snapshots.
 

@@ -73,7 +73,7 @@ class ListenAddresses:
         return address.host in hosts or (is_loopback and not hosts.isdisjoint(WILDCARD_HOSTS))
 
 
-@attrs.frozen(eq=False, kw_only=True)
+@attrs.define(eq=False, kw_only=True, on_setattr=attrs.setters.NO_OP)
 class Runtime:
     """Created by the engine from its ``EngineDependencies``. Each exchange has it beside its configuration."""
 
@@ -82,6 +82,7 @@ class Runtime:
     timers: Timers
     rng: random.Random
     limits: ProxyLimits
+    """The only field that the engine changes."""
     pipes: Pipes
     resolver: Resolver
     counters: ProxyCounters

@@ -254,3 +254,34 @@ def test_a_scraper_needs_the_written_certificate_for_the_secure_ports(tmp_path, 
             assert ("orders_total" in text) == (port == merged)
         assert sidecar.stop() == 0
         assert "Traceback" not in sidecar.text
+
+
+def test_a_pod_gets_only_the_variables_that_it_needs_at_its_start():
+    variables = "{MESHD_SIDECAR_LIMIT: max-head=96k, MESHD_SIDECAR_LOG_LEVEL: debug, MESHD_SIDECAR_LISTS: /lists}"
+    config = document("ProxyConfig", f"{{environmentVariables: {variables}}}", api="networking.istio.io/v1beta1")
+    mesh = Mesh.of(documents(config))
+    sidecar = attrs.evolve(SIDECAR, variables_of=ProxyVariables(mesh.root_namespace, tuple(mesh.proxy_configs)))
+
+    def injected(workload):
+        text = json.dumps(inject(workload, sidecar, namespace="default"))
+        return [name for name in ("LIMIT", "LOG_LEVEL", "LISTS") if f"MESHD_SIDECAR_{name}" in text]
+
+    with_envoy = pod("")
+    with_envoy["metadata"]["annotations"]["meshd.dev/envoy"] = "true"
+    assert (injected(pod("")), injected(with_envoy)) == (["LISTS"], ["LIMIT", "LISTS"])
+
+
+@pytest.mark.parametrize(
+    ("variable", "message"),
+    [
+        ("MESHD_GATEWAY_LIMIT: max-haed=96k", "did you mean max-head?"),
+        ("MESHD_SIDECAR_LOG_LEVEL: verbose", "is not one of debug"),
+        ("SECRET_TTL: 1y", "is not a duration"),
+    ],
+)
+def test_an_invalid_setting_is_an_error(variable, message):
+    config = document("ProxyConfig", f"{{environmentVariables: {{{variable}}}}}", api="networking.istio.io/v1beta1")
+    for text in (config, mesh_config(f"defaultConfig: {{proxyMetadata: {{{variable}}}}}")):
+        (finding,) = analyze(documents(text))
+        assert (finding.code, finding.level) == ("MD0370", "Error")
+        assert message in finding.message

@@ -10,7 +10,6 @@ from typing import Any
 
 import attrs
 
-from meshd.app.limits import FIELDS_WITH_FLAG, GATEWAY, SERVER_ONLY_FIELDS, SIDECAR, Limits
 from meshd.config.compiler.copies import CopyLimits
 from meshd.config.compiler.usage import UsageLimits
 from meshd.config.documents.directory import DirectoryLimits
@@ -18,6 +17,7 @@ from meshd.config.validation.cost import ResourceLimits
 from meshd.config.yaml import parser
 from meshd.control.graph.builder import GraphLimits
 from meshd.net.http.limits import HttpLimits
+from meshd.proxy.flags import FIELDS_WITH_FLAG, GATEWAY, SERVER_ONLY_FIELDS, SIDECAR, Limits
 from meshd.proxy.limits import DnsLimits, ProxyLimits
 from meshd.units import MIB
 
@@ -44,22 +44,11 @@ A request can pass through several proxies: a gateway, the client's sidecar and 
 
 ## Change a limit
 
-| where the proxy runs | what to do |
-|---|---|
-| in a terminal | Add the flag `--limit`, once for each limit, as in the example below. |
-| with systemd | Write `MESHD_GATEWAY_LIMIT="max-head=96k header-timeout=10s"` to `/etc/meshd/gateway.env`, or `MESHD_SIDECAR_LIMIT="..."` to `/etc/meshd/sidecar-NAME.env`. Then restart the unit. |
-| a gateway in Kubernetes | `kubectl -n meshd-system set env deployment/meshd-gateway MESHD_GATEWAY_LIMIT="max-head=96k"` |
-| a sidecar in Kubernetes | Add the container of the next example to the pod template of your Deployment. |
+[A ProxyConfig](../operate/settings.md#limits-logs-and-certificates-of-proxies) changes the limits of running proxies, for the mesh or for one service.
+A proxy that you start yourself also takes the flag `--limit`, once for each limit:
 
 ```sh
 meshd gateway --limit connections-per-source=100 --limit header-timeout=10s
-```
-
-```yaml
-containers:
-- name: istio-proxy
-  image: auto
-  env: [{name: MESHD_SIDECAR_LIMIT, value: "max-head=96k"}]
 ```
 
 Integers may have the suffix `k`, `m` or `g` (powers of 1024), times `ms`, `s`, `m`, `h` or `d`.

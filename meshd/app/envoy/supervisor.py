@@ -620,6 +620,9 @@ class EnvoyDataPlane:
         self._level = level
         self._queue_command("/logging", {"level": ENVOY_LEVELS[level]})
 
+    def adopt_settings(self, log_format: str) -> None:
+        """Envoy keeps the limits of its start, and this process writes its log."""
+
     def reopen_logs(self) -> None:
         self._queue_command("/reopen_logs", {})
 

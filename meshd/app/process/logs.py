@@ -27,7 +27,7 @@ _CONFIGURATION: dict[str, object] = {}
 """The fields that ``_add_fields`` adds to every line of the process's log."""
 
 
-@attrs.frozen(eq=False)
+@attrs.define(eq=False)
 class _OwnLog:
     """The log of a program that shares its process."""
 
@@ -123,7 +123,7 @@ def set_up(settings: Logging, stream: TextIO | None = None, *, always: Mapping[s
     """Write the program's log to ``stream`` (stderr). Every line gets the fields of ``always``."""
     survive_log_rotation()
     handler = LogHandler(stream)
-    handler.setFormatter(_make_formatter(settings))
+    handler.setFormatter(_make_formatter(settings.format))
     handler.addFilter(partial(_add_fields, dict(always or {})))
     _CONFIGURATION.clear()
     root = logging.getLogger()
@@ -132,14 +132,24 @@ def set_up(settings: Logging, stream: TextIO | None = None, *, always: Mapping[s
     set_level(settings.level)
 
 
-def _make_formatter(settings: Logging) -> logging.Formatter:
-    return JsonFormatter() if settings.format == "json" else TextFormatter()
+def _make_formatter(log_format: str) -> logging.Formatter:
+    return JsonFormatter() if log_format == "json" else TextFormatter()
+
+
+def set_format(log_format: str) -> None:
+    """Write the following lines of this program as ``text`` or ``json``."""
+    if (own := _OWN_LOG.get()) is not None:
+        own.formatter = _make_formatter(log_format)
+        return
+    for handler in logging.getLogger().handlers:
+        if isinstance(handler, LogHandler):
+            handler.setFormatter(_make_formatter(log_format))
 
 
 @contextmanager
 def own_log(settings: Logging, write: Callable[[str], object]) -> Iterator[None]:
     """Give the current task, and all that it starts, a log with its own levels. ``write`` must not block."""
-    own = _OwnLog(write, _make_formatter(settings))
+    own = _OwnLog(write, _make_formatter(settings.format))
     if not _LEVELS:
         _LEVELS.append({"meshd": effective_level("meshd")})
     _LEVELS.append(own.levels)

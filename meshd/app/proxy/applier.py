@@ -15,8 +15,9 @@ from meshd.app.proxy.data_plane import DataPlane
 from meshd.app.proxy.flag_overrides import with_flags
 from meshd.app.proxy.idle_ports import IdlePorts
 from meshd.app.proxy.modes import Mode
+from meshd.app.proxy.variables import CurrentSettings, SettingsWith
 from meshd.app.settings import ProxySettings
-from meshd.errors import ConfigError
+from meshd.errors import ConfigError, ProblemKind, RuntimeProblem
 from meshd.net.owners import Contained, Owner
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.engine import Engine
@@ -55,6 +56,10 @@ class SnapshotApplier:
     _idle_ports: IdlePorts
     _certificates: ServedCertificates
     _metrics: ProcessMetrics
+    _settings_with: SettingsWith
+    current: CurrentSettings = attrs.field(
+        init=False, default=attrs.Factory(lambda self: self._settings_with(()), takes_self=True)
+    )
     _incomplete: Snapshot | None = attrs.field(default=None, init=False)
     """The current snapshot, while some of its listeners have no socket."""
     _became_incomplete: trio.Event = attrs.field(factory=trio.Event, init=False)
@@ -72,18 +77,24 @@ class SnapshotApplier:
 
         # First come the steps that can reject it.
         _check_mode(snapshot, settings)
-        adapted = with_flags(self._role.adapt(snapshot), settings)
+        variables = () if snapshot.process is None else snapshot.process.variables
+        wanted = self.current if variables == self.current.variables else self._settings_with(variables)
+        adapted = with_flags(self._role.adapt(snapshot), wanted.settings)
         # A part that cannot run fails alone, except at the start of a proxy with files, whose operator is watching.
         isolate = self._engine.config is not None or not settings.is_standalone
+        # The compiled snapshot depends on some limits.
+        self._engine.set_limits(wanted.limits)
         try:
             for_data_plane = self._data_plane.prepare(adapted)
             for_engine = self._engine.prepare(adapted, isolate=isolate)
         except ConfigError:
+            self._engine.set_limits(self.current.limits)
             self._metrics.rejected()
             raise
 
         # The other steps never wait, so no request sees half of the change.
         logs.set_config_version(snapshot.version)
+        self._adopt_settings(wanted)
         self._engine.commit(for_engine)
         self._commit_data_plane(adapted, for_data_plane)
         if for_engine.sockets.failures or for_engine.config.isolation.errors:
@@ -93,6 +104,23 @@ class SnapshotApplier:
         with Contained(Owner.JOB, "warnings about a configuration"):
             self._log_worker_count(snapshot.concurrency)
             self._role.note_applied(snapshot, adapted)
+
+    def _adopt_settings(self, wanted: CurrentSettings) -> None:
+        before, self.current = self.current, wanted
+        old_log, new_log = before.settings.logging, wanted.settings.logging
+        # A level from the admin interface stays until the configured one changes.
+        if new_log.level != old_log.level:
+            logs.set_level(new_log.level)
+            self._data_plane.set_level(new_log.level)
+        if new_log.format != old_log.format:
+            logs.set_format(new_log.format)
+        if new_log.format != old_log.format or wanted.limits != before.limits:
+            self._data_plane.adopt_settings(new_log.format)
+        for name in before.problems.keys() | wanted.problems.keys():
+            if (problem := wanted.problems.get(name, "")) != before.problems.get(name, ""):
+                self._engine.deps.report_problem(RuntimeProblem(ProblemKind.UNUSED_SETTING, name, problem))
+                if problem:
+                    logger.warning("%s", problem)
 
     def _commit_data_plane(self, snapshot: Snapshot, prepared: object | None) -> None:
         """The data plane gets only the parts that the engine runs. ``prepared`` has all parts, or is None."""

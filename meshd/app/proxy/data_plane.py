@@ -95,6 +95,10 @@ class DataPlane(Protocol):
         """Set the log level."""
         ...
 
+    def adopt_settings(self, log_format: str) -> None:
+        """The engine's limits or the format of the log have changed."""
+        ...
+
     def reopen_logs(self) -> None:
         """The log files were renamed: open them again."""
         ...
@@ -178,6 +182,9 @@ class LocalDataPlane:
 
     def set_level(self, level: str) -> None:
         """The engine uses the log of this process."""
+
+    def adopt_settings(self, log_format: str) -> None:
+        """The engine already has them."""
 
     def reopen_logs(self) -> None:
         """The proxy opens the access log."""

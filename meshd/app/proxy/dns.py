@@ -26,7 +26,6 @@ from meshd.proxy.dns.leases import AddressLeases
 from meshd.proxy.dns.records import Names
 from meshd.proxy.dns.server import DnsServer
 from meshd.proxy.engine import Engine
-from meshd.proxy.limits import DnsLimits
 
 logger = logging.getLogger(__name__)
 
@@ -71,7 +70,7 @@ class NamingNetwork(Protocol):
 
 
 def open_dns(
-    settings: SidecarSettings, leases: AddressLeases, deps: ProcessDependencies, engine: Engine, limits: DnsLimits
+    settings: SidecarSettings, leases: AddressLeases, deps: ProcessDependencies, engine: Engine
 ) -> tuple[Callable[[], Awaitable[None]], ...]:
     """Bind UDP and TCP at one port. Returns the server.
 
@@ -109,8 +108,9 @@ def open_dns(
         current_names,
         rng=deps.rng,
         registry=engine.deps.registry,
-        limits=limits,
+        limits=engine.deps.dns_limits,
     )
+    engine.deps.limit_watchers.append(lambda: server.set_limits(engine.deps.dns_limits))
     tasks = _serve_at(listener, server, deps)
     try:
         # The capture redirects the queries for a name server with an IPv6 address to ::1.

@@ -5,7 +5,6 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from meshd.app.limits import Limits
 from meshd.app.process.resources import release_memory, resident_bytes
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.app.proxy.rbac_log import RBAC_LOG
@@ -14,6 +13,7 @@ from meshd.net import open_files
 from meshd.proxy.addresses import ReservedNetwork
 from meshd.proxy.dependencies import EngineDependencies
 from meshd.proxy.engine import Engine
+from meshd.proxy.flags import Limits
 from meshd.proxy.limits import Memory
 from meshd.proxy.tls.provider import MeshTls
 from meshd.telemetry.metrics.process import count_bugs
@@ -48,6 +48,7 @@ def make_engine(
             wall_clock=deps.wall_clock,
             limits=limits.proxy,
             http_limits=limits.http,
+            dns_limits=limits.dns,
             max_sockets=open_files.max_sockets(open_files.current_limit()),
             memory=PROCESS_MEMORY,
             secret=lambda name: "" if (secret := credentials.secrets.get(name)) is None else secret.key_pem,

@@ -15,7 +15,6 @@ import attrs
 from meshd import __version__
 from meshd.app.hot_restart.program import RestartableProgram, detach_if_asked
 from meshd.app.hot_restart.protocol import ProcessIdentity
-from meshd.app.limits import GATEWAY
 from meshd.app.process import runtime
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.app.proxy import discovery
@@ -37,6 +36,7 @@ from meshd.protocol.messages.proxy import MAX_LISTEN_PORTS, ListenPort, Registra
 from meshd.protocol.snapshot.ports import with_listen_ports
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.admin.server import Action
+from meshd.proxy.flags import GATEWAY
 from meshd.proxy.upstream.inbound import with_tcp_sources
 
 if TYPE_CHECKING:

@@ -6,11 +6,11 @@ import logging
 
 import attrs
 
-from meshd.app.limits import Limits, with_settings
 from meshd.app.process.resources import default_limit
 from meshd.app.settings import DRAIN_TIMEOUT, ProxySettings
 from meshd.net import open_files
 from meshd.net.linux import require_linux
+from meshd.proxy.flags import Limits, with_settings
 
 logger = logging.getLogger(__name__)
 
@@ -24,7 +24,7 @@ def effective_limits(defaults: Limits, settings: ProxySettings, max_open_files: 
     Raises:
         StartError: this system does not support one of them.
     """
-    limits = with_settings(defaults, settings.limits)
+    limits = with_settings(defaults, (*settings.default_limits, *settings.limits))
     memory = limits.proxy.memory
     if not _is_given("memory", settings):
         memory = default_limit()

@@ -6,7 +6,6 @@ from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple, Protocol
 
-from meshd.app.limits import Limits
 from meshd.app.proxy.applier import SnapshotRole
 from meshd.app.proxy.parts import ProxyParts
 from meshd.app.proxy.sources.abc import SnapshotSource
@@ -15,6 +14,7 @@ from meshd.net.abc import Listener, Network
 from meshd.net.address import Address
 from meshd.proxy.addresses import Bindings
 from meshd.proxy.admin.server import Action
+from meshd.proxy.flags import Limits
 
 Job = Callable[[], Awaitable[object]]
 """A background task. It is started again after a bug (``run_job``)."""

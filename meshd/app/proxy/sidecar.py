@@ -11,7 +11,6 @@ import attrs
 
 from meshd.app.hot_restart.program import RestartableProgram, detach_if_asked
 from meshd.app.hot_restart.protocol import ProcessIdentity
-from meshd.app.limits import SIDECAR, with_settings
 from meshd.app.process import runtime
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.app.proxy import discovery
@@ -41,6 +40,7 @@ from meshd.protocol.snapshot.names import VIRTUAL_INBOUND
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.admin.server import Action
 from meshd.proxy.engine import Engine
+from meshd.proxy.flags import SIDECAR
 from meshd.proxy.upstream.inbound import (
     with_original_destinations,
     with_original_sources,
@@ -196,8 +196,7 @@ class SidecarRole:
         if self._dns_addresses is not None:
             from meshd.app.proxy.dns import open_dns
 
-            limits = with_settings(self.limits, self.settings.limits).dns
-            jobs += open_dns(self.settings, self._dns_addresses, parts.deps, engine, limits)
+            jobs += open_dns(self.settings, self._dns_addresses, parts.deps, engine)
         if self._follows_interception:
             jobs.append(partial(self._interception.follow, parts.applier.apply))
         if self.tunnels is not None:

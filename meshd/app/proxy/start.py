@@ -31,6 +31,7 @@ from meshd.app.proxy.sources.abc import SnapshotSource
 from meshd.app.proxy.status import ProxyStatus
 from meshd.app.proxy.unused import unused_settings
 from meshd.app.proxy.users import open_outbound_users
+from meshd.app.proxy.variables import CurrentSettings, SettingsWith, with_variables
 from meshd.app.settings import ProxySettings
 from meshd.certs.credentials import Credentials
 from meshd.errors import ConfigError, DirectoryError, ProblemKind, StartError
@@ -86,11 +87,12 @@ def open_proxy(
         registry = Registry()
         metrics = ProcessMetrics(registry, version=__version__)
         call_counter = OnDemandCallCounter(deps.wall_clock)
+        settings_with = _combine_settings(settings, role, mode, deps)
         engine = make_engine(
             deps,
             network,
             credentials,
-            effective_limits(role.limits, settings, deps.max_open_files, mode.max_workers),
+            settings_with(()).limits,
             registry=registry,
             bindings=role.reserved.bindings,
             local_ports=deps.local_ports if mode.kind is ModeKind.LOCAL else None,
@@ -107,7 +109,7 @@ def open_proxy(
 
         # 4. The parts that change the configuration.
         certificates = ServedCertificates(engine, data_plane)
-        applier = SnapshotApplier(mode, role, engine, data_plane, idle_ports, certificates, metrics)
+        applier = SnapshotApplier(mode, role, engine, data_plane, idle_ports, certificates, metrics, settings_with)
         parts = ProxyParts(
             deps, status, credentials, lease_store, engine, data_plane, idle_ports, certificates, applier
         )
@@ -137,6 +139,12 @@ def _create_status(settings: ProxySettings, deps: ProcessDependencies) -> ProxyS
         logger.warning("%s", problem)
         process_problems().set(ProblemKind.UNUSED_SETTING, name, problem)
     return status
+
+
+def _combine_settings(settings: ProxySettings, role: Role, mode: Mode, deps: ProcessDependencies) -> SettingsWith:
+    compute = partial(effective_limits, role.limits, max_open_files=deps.max_open_files, max_workers=mode.max_workers)
+    at_start = CurrentSettings(settings, compute(settings))
+    return partial(with_variables, at_start, compute_limits=compute, environment=os.environ)
 
 
 def _create_network(role: Role, mode: Mode, deps: ProcessDependencies) -> ReservedNetwork:

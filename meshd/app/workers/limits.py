@@ -34,11 +34,11 @@ from typing import Final
 import attrs
 import trio
 
-from meshd.app.limits import Limits
 from meshd.protocol.snapshot.cluster import THRESHOLDS
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.downstream.listeners import Acceptor
 from meshd.proxy.engine import Engine
+from meshd.proxy.flags import Limits
 from meshd.proxy.upstream.breakers import Usage
 from meshd.proxy.upstream.cluster import Upstream
 from meshd.request.filter_state import EMPTY_NOTE, Note

@@ -34,7 +34,7 @@ FILES_PATH: Final = "/files"
 
 @attrs.frozen
 class Start:
-    """The first message to a worker, with its permanent settings. The ledger's memory comes as a descriptor."""
+    """The first message to a worker, with its settings. The ledger's memory comes as a descriptor."""
 
     index: int
     count: int
@@ -138,6 +138,15 @@ class Eject:
     cluster: str
     host: str
     row: ConsecutiveErrors
+
+
+@attrs.frozen
+class Settings:
+    """To a worker: replace these values of ``Start``."""
+
+    http_limits: HttpLimits
+    proxy_limits: ProxyLimits
+    log_format: str
 
 
 @attrs.frozen
@@ -281,7 +290,7 @@ class Drained:
 
 Order = (
     Start | Sockets | Credentials | Parts | Pack | Configuration | Confirm | AdminRequest | Eject | Level | Open | Ending | DrainNow
-    | StopInbound | LeaseResponse | CountCalls | ClosedSockets | RemovedParts
+    | StopInbound | LeaseResponse | CountCalls | ClosedSockets | RemovedParts | Settings
 )  # fmt: skip
 Report = (
     Done | Page | Counts | Lines | Ejected | EjectionEnded | ResourceProblem | Drained | LeaseRequest | TakeoverFailed

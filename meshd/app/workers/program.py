@@ -27,7 +27,6 @@ from urllib.parse import parse_qsl
 import attrs
 import trio
 
-from meshd.app.limits import Limits
 from meshd.app.process import logs
 from meshd.app.process.output import unblock_output
 from meshd.app.process.runtime import ProcessDependencies, freeze_loaded_objects, open_dependencies
@@ -55,6 +54,7 @@ from meshd.protocol.snapshot.listener import DownstreamTls
 from meshd.protocol.snapshot.root import FILE_CERTIFICATE, FILE_LISTS, FILE_ROOT
 from meshd.proxy.addresses import OwnConnections, ReservedNetwork
 from meshd.proxy.admin.server import Admin
+from meshd.proxy.flags import Limits
 from meshd.proxy.upstream.endpoint import Ejection
 from meshd.telemetry.logs.writer import LogWriter
 from meshd.telemetry.metrics.expiry import SWEEP_INTERVAL
@@ -218,6 +218,9 @@ class Worker:
                 self._pool.handle(order)
             case messages.Level(level):
                 logs.set_level(level)
+            case messages.Settings(http_limits, proxy_limits, log_format):
+                self._engine.set_limits(Limits(http_limits, proxy_limits))
+                logs.set_format(log_format)
             case messages.CountCalls(names):
                 self._count_calls(names)
             case messages.Open():

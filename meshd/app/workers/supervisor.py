@@ -26,7 +26,6 @@ from typing import TYPE_CHECKING
 import attrs
 import trio
 
-from meshd.app.limits import Limits
 from meshd.app.process.resources import AUTO, resident_bytes, workers_for
 from meshd.app.proxy.data_plane import recording_problem_of, with_drain_pages
 from meshd.app.settings import ProxySettings
@@ -50,6 +49,7 @@ from meshd.protocol.snapshot import decoder, encoder
 from meshd.protocol.snapshot.root import FILE_CERTIFICATE, Snapshot
 from meshd.proxy.admin.server import Action, Page, Query
 from meshd.proxy.engine import Engine
+from meshd.proxy.flags import Limits
 from meshd.proxy.limits import Readiness
 from meshd.proxy.upstream.endpoint import Ejection
 from meshd.telemetry.metrics.merge import Totals
@@ -403,6 +403,12 @@ class WorkerSupervisor:
     def set_level(self, level: str) -> None:
         self._level = level
         self._broadcast(messages.Level(level))
+
+    def adopt_settings(self, log_format: str) -> None:
+        self._log_format = log_format
+        for worker in self._workers:
+            start = self.start(worker.position)
+            worker.send(messages.Settings(start.http_limits, start.proxy_limits, log_format))
 
     def reopen_logs(self) -> None:
         """The supervisor writes the access log."""

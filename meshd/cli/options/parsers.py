@@ -12,18 +12,16 @@ from typing import Any, NamedTuple, TypeVar
 
 import typer
 
-from meshd.app.limits import Setting
-from meshd.app.limits import parse as parse_limit
 from meshd.app.process.resources import AUTO
 from meshd.app.settings import ListenAddress, PortMap, ServiceBind
 from meshd.cli.options.choices import choice
 from meshd.disk import bounded
 from meshd.errors import ConfigError
 from meshd.net.address import Address, is_ip_literal
+from meshd.proxy.flags import Setting
+from meshd.proxy.flags import parse as parse_limit
 from meshd.text import NotText, read_text
 
-LEVELS = ("debug", "info", "warning", "error")
-FORMATS = ("text", "json")
 PROTOCOLS = ("http", "http2", "grpc", "grpc-web", "https", "tls", "tcp")
 """The valid protocol names, as in the name of a Service's port."""
 PORT_OFFSETS = range(100, 50_001)

@@ -20,11 +20,12 @@ from typing import Annotated, Any, NamedTuple, TypeVar, get_type_hints
 import attrs
 import typer
 
-from meshd.app.limits import Setting
 from meshd.app.process.resources import AUTO
 from meshd.app.settings import ControlAccess, ListenAddress, Logging, ProxySettings
 from meshd.cli.options import parsers
 from meshd.protocol.messages.scraping import scraping_settings
+from meshd.proxy.flags import Setting
+from meshd.proxy.variables import LOG_FORMATS, LOG_LEVELS
 
 AdminOption = Annotated[
     ListenAddress | None,
@@ -67,13 +68,11 @@ LogFormatOption = Annotated[
     str,
     parsers.choice_option(
         "--log-format",
-        choices=parsers.FORMATS,
+        choices=LOG_FORMATS,
         help="The log format on standard error. `json` also applies to the access log.",
     ),
 ]
-LogLevelOption = Annotated[
-    str, parsers.choice_option("--log-level", choices=parsers.LEVELS, help="The minimum log level.")
-]
+LogLevelOption = Annotated[str, parsers.choice_option("--log-level", choices=LOG_LEVELS, help="The minimum log level.")]
 AccessLogOption = Annotated[
     str,
     typer.Option(

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from meshd.config.kinds.mesh.config import MeshConfig
 from meshd.config.kinds.mesh.proxy_config import ConnectionSettings
 from meshd.protocol.snapshot.listener import HttpOverrides
 from meshd.protocol.snapshot.root import ProcessSettings
+from meshd.protocol.snapshot.variables import CERTIFICATE_TTL, GATEWAY_PREFIX, SIDECAR_PREFIX, is_live
 
 MIN_WINDOW_SIZE = 65_535
 """RFC 9113 section 6.9.2."""
 
 
-def process_settings(mesh_config: MeshConfig) -> ProcessSettings | None:
+def process_settings(mesh_config: MeshConfig, *, is_gateway: bool) -> ProcessSettings | None:
     """None if the configuration has no such setting."""
     config = mesh_config.defaultConfig
     reuses_tcp = mesh_config.tcpConnectionReuse
@@ -22,8 +25,14 @@ def process_settings(mesh_config: MeshConfig) -> ProcessSettings | None:
         _seconds(config.drainDuration),
         _limits(config.connectionSettings),
         reuses_tcp=reuses_tcp,
+        variables=_variables(config.proxyMetadata, GATEWAY_PREFIX if is_gateway else SIDECAR_PREFIX),
     )
     return None if settings == ProcessSettings() else settings
+
+
+def _variables(metadata: Mapping[str, str], prefix: str) -> tuple[tuple[str, str], ...]:
+    names = (name for name in sorted(metadata) if name.startswith(prefix) or name == CERTIFICATE_TTL)
+    return tuple((name, metadata[name] if is_live(name) else "") for name in names)
 
 
 def _seconds(duration: float | None) -> float | None:

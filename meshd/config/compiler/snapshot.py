@@ -555,7 +555,7 @@ def _assemble(
             view.mesh.secrets,
         ),
         trust_domain=scope.trust_domain,
-        process=process_settings(view.own_config),
+        process=process_settings(view.own_config, is_gateway=view.is_gateway),
         concurrency=max(0, view.own_config.defaultConfig.concurrency or 0),
     )
 

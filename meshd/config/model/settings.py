@@ -6,6 +6,7 @@ Source: Istio's ``pilot/pkg/model/proxy_config.go``.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
+from functools import reduce
 from itertools import islice
 from typing import Final
 
@@ -24,6 +25,7 @@ from meshd.config.model.replacement import (
 from meshd.config.model.resource import NamedResource, selector_labels
 from meshd.config.yaml.document import Document
 from meshd.protocol.messages.proxy import GatewayTopology
+from meshd.protocol.snapshot.variables import merge_variables
 
 ROOT_NAMESPACE: Final = "istio-system"
 """The default root namespace. It contains the mesh's configuration, and its policies apply to the whole mesh."""
@@ -63,7 +65,7 @@ def settings_for(
         return config
     metadata, concurrency = dict(config.defaultConfig.proxyMetadata), config.defaultConfig.concurrency
     for each in applicable:
-        metadata |= each.environmentVariables
+        metadata = merge_variables(metadata, each.environmentVariables)
         concurrency = concurrency if each.concurrency is None else each.concurrency
     proxies = attrs.evolve(config.defaultConfig, proxyMetadata=Map(metadata), concurrency=concurrency)
     return attrs.evolve(config, defaultConfig=proxies)
@@ -104,7 +106,7 @@ class ProxyVariables:
         """The variables of a workload."""
         scope = ProxyAttributes(namespace=namespace, labels=labels.items())
         configs = _applicable_configs(scope, self.root, self.proxy_configs)
-        return {name: value for each in configs for name, value in each.environmentVariables.items()}
+        return reduce(merge_variables, (each.environmentVariables for each in configs), dict[str, str]())
 
 
 def _applicable_configs(

@@ -12,7 +12,6 @@ from typing import Final, TypeVar
 import attrs
 import trio
 
-from meshd.app.limits import Setting
 from meshd.app.project import RUNTIME_VARIABLE
 from meshd.app.proxy.command import mesh_variable, no_proxy_variables
 from meshd.app.settings import (
@@ -34,6 +33,7 @@ from meshd.features.up.project import Project, fetch_project, read_project
 from meshd.features.up.runner.ports import HOST, PortReservations, bind_problem_at
 from meshd.features.up.runner.session import READY_TIMEOUT, wait_control_plane
 from meshd.net.address import Address
+from meshd.proxy.flags import Setting
 
 S = TypeVar("S", bound=ProxySettings)
 

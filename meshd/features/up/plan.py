@@ -9,11 +9,11 @@ from typing import Final
 
 import attrs
 
-from meshd.app.limits import Setting
 from meshd.app.settings import ListenAddress
 from meshd.errors import WRONG_USAGE, StartError
 from meshd.features.up.procfile import Entry
 from meshd.net.address import Address
+from meshd.proxy.flags import Setting
 
 Command = tuple[str, ...]
 

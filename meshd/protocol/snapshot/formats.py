@@ -65,6 +65,7 @@ class Gate:
 GATES: Final[tuple[Gate, ...]] = (
     Gate("", 15, "TunnelGateway.node", protects=False),
     Gate("", 15, "Intercept.paths", "Intercept.service", "Intercept.port", "Registration.intercept_paths", protects=False),
+    Gate("limits and log settings from a ProxyConfig", 15, "ProcessSettings.variables", protects=False),
 )  # fmt: skip
 
 

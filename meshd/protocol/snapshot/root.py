@@ -236,6 +236,8 @@ class ProcessSettings:
     """Why the readiness probe of its pod must fail, although the proxy works. No flag replaces this."""
     envoy_differences: tuple[Difference, ...] = ()
     """What the compiler has left out or refused, because the proxy runs Envoy."""
+    variables: tuple[tuple[str, str], ...] = ()
+    """Those of ``proxyMetadata`` for its flags (``variables.py``). Others than live ones have no value: it may be secret."""
     intercepts: tuple[Intercept, ...] = ()
     """Those of the whole mesh. A developer's sidecar gets those of its namespace."""
 

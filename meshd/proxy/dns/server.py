@@ -90,6 +90,11 @@ class DnsServer:
         self._receiving: list[trio.CancelScope] = []
         self._is_stopped = False
 
+    def set_limits(self, limits: DnsLimits) -> None:
+        """Use these limits from now on."""
+        self._limits = limits
+        self._forwarding.capacity = limits.dns_questions
+
     def stop(self) -> None:
         """Accept no more queries over UDP. Running ones still get their response."""
         self._is_stopped = True

@@ -88,6 +88,13 @@ class ConnectionLimits:
         """The number of acceptors that wait for room."""
         self._capacity: ConnectionCapacity | None = None
 
+    def set_limits(self, limits: ProxyLimits) -> None:
+        """Open connections stay, even if they exceed the new limits."""
+        self._limits = limits
+        self.max_open = limits.connections
+        self.sources.max_connections = limits.connections_per_source
+        self._capacity = None
+
     def full(self, acceptor: ConnectionAcceptor) -> str:
         """The limit that a new connection would exceed, or ""."""
         limits = self._limits

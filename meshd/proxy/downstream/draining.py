@@ -99,9 +99,11 @@ class ActiveFilterChains:
         self._drain = drain
         # The chains are also kept by the identity of the snapshot's chain, because the hash of TLS settings is slow. An
         # entry there contains this chain, so that no other object gets its identity.
-        self._chains: dict[tuple[str, str, DownstreamTls | None], FilterChainConnections] = {}
+        self._chains: dict[tuple[str, str, DownstreamTls | None, int], FilterChainConnections] = {}
         self._by_identity: dict[tuple[str, int], tuple[FilterChain, FilterChainConnections]] = {}
         self._outliving: list[FilterChainConnections] = []
+        self._limit_changes = 0
+        """Part of the keys, so that new connections do not drain with those that have older limits."""
 
     def of(self, listener: str, chain: FilterChain, *, captured: bool = False) -> FilterChainConnections:
         """The shared state for a new connection of this chain."""
@@ -109,7 +111,7 @@ class ActiveFilterChains:
         entry = self._by_identity.get((captured_listener, id(chain)))
         if entry is not None:
             return entry[1]
-        key = (captured_listener, chain.kind, chain.tls)
+        key = (captured_listener, chain.kind, chain.tls, self._limit_changes)
         connections = self._chains.get(key)
         if connections is None:
             connections = FilterChainConnections(listener, chain, captured=captured)
@@ -122,6 +124,14 @@ class ActiveFilterChains:
         """The chains that have captured connections now, each with the name of its listener."""
         used = (each for each in self._chains.values() if each.tcp_scopes or each.drain.connections)
         return [(each.listener, each.chain) for each in used if each.captured]
+
+    def renew_http(self, timers: Timers, deadline: float) -> None:
+        """An HTTP connection keeps the limits of its start, so let each end after its running exchanges."""
+        self._limit_changes += 1
+        self._by_identity.clear()
+        for connections in self._chains.values():
+            connections.drain.announce()
+            timers.at(deadline - IDLE_GRACE, connections.drain.begin)
 
     def adopt(self, config: CompiledSnapshot, listener_name: str, timers: Timers, deadline: float) -> None:
         """Apply a new configuration: end the connections of chains that it no longer has.

@@ -91,6 +91,7 @@ class Acceptor:
         self.address: Address = listener.address
         self.drain_signal = Drain()
         self._chains = ActiveFilterChains(self.drain_signal)
+        self._http_limits = context.deps.http_limits
         self._certificate_review: CertificateReview | None = None
         self.name = name
         self.open = 0
@@ -216,7 +217,11 @@ class Acceptor:
 
     def drain_removed_chains(self, deadline: float) -> None:
         """End the connections whose filter chain the configuration no longer has (``draining.py``)."""
-        self._chains.adopt(self._config(), self.name, self._context.deps.timers, deadline)
+        deps = self._context.deps
+        self._chains.adopt(self._config(), self.name, deps.timers, deadline)
+        if self._http_limits != deps.http_limits:
+            self._http_limits = deps.http_limits
+            self._chains.renew_http(deps.timers, deadline)
 
     def captured_chains(self) -> list[tuple[str, FilterChain]]:
         """The filter chains that have captured connections now, each with the name of its listener."""

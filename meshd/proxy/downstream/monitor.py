@@ -95,16 +95,17 @@ class OverloadMonitor:
     def add(self, load: EngineLoad) -> None:
         """An engine begins to run, in the current task."""
         self._loads[load] = copy_context()
-        self._adopt_limits()
+        self.adopt_limits()
 
     def remove(self, load: EngineLoad) -> None:
         """An engine has ended."""
         del self._loads[load]
-        self._adopt_limits()
+        self.adopt_limits()
         if not self._loads:
             self._stop()
 
-    def _adopt_limits(self) -> None:
+    def adopt_limits(self) -> None:
+        """The engines or their limits have changed."""
         self.limit = min((load.memory_limit for load in self._loads if load.memory_limit), default=0)
         idle_files = ENGINE_FILES * self._further_engines()
         self.max_sockets = max(self._all_sockets // 2, self._all_sockets - idle_files)
@@ -312,7 +313,6 @@ class EngineLoad:
         self._gauge = context.counters.overload
         self._state = context.runtime.overload
         self.limit_idle = context.upstreams.limit_idle
-        self.memory_limit = deps.limits.memory
         self.child_memory = deps.child_memory
         # The dependencies, which contain this budget, exist before the engine.
         deps.window_budget.spare_memory = self._room_for_windows
@@ -324,6 +324,11 @@ class EngineLoad:
         self._next_report = -math.inf
         self._next_idle_search = -math.inf
         self._has_reported = False
+
+    @property
+    def memory_limit(self) -> int:
+        """As ``ProxyLimits.memory``."""
+        return self._deps.limits.memory
 
     # What it uses.
 

@@ -231,8 +231,10 @@ class TunnelServer:
         self._started_at = math.inf
         self._leaving = trio.Event()
         self._new_connections = Slots(MAX_NEW_CONNECTIONS)
-        self._tunnels = Slots(deps.limits.tunnels)
-        self._relays = Slots(min(deps.limits.tunnel_connections, deps.max_sockets // 4))
+        self._tunnels = Slots(0)
+        self._relays = Slots(0)
+        self._adopt_limits()
+        deps.limit_watchers.append(self._adopt_limits)
         gauge, counter = deps.registry.gauge, deps.registry.counter
         gauge("meshd_tunnels", "Tunnels that work.").labels().follow(lambda: len(self.open_tunnels()))
         text = "Open connections that the gateway relays for tunnels."
@@ -241,6 +243,11 @@ class TunnelServer:
         self._refused = counter("meshd_tunnel_refused_total", "Refused connections at --tunnels.", ("reason",))
 
     # The configuration and the state.
+
+    def _adopt_limits(self) -> None:
+        limits = self._deps.limits
+        self._tunnels.capacity = limits.tunnels
+        self._relays.capacity = min(limits.tunnel_connections, self._deps.max_sockets // 4)
 
     def adopt(self, snapshot: Snapshot) -> None:
         """Use the permits of a snapshot."""

@@ -390,10 +390,10 @@ UNCAPTURED_PORTS: frozenset[int] = frozenset({15020, 15021, 15090})
 class PassthroughUpstream(Upstream):
     """A cluster that sends each request to its original destination. Hosts are created when needed."""
 
-    def __init__(self, cluster: Cluster, connector: Connector, uniform: Callable[[], float], *, capacity: int) -> None:
+    def __init__(self, cluster: Cluster, connector: Connector, uniform: Callable[[], float]) -> None:
         super().__init__(cluster, connector, uniform)
-        self._capacity = capacity
-        self._slots = Slots(with_reserve(capacity))
+        self._slots = Slots(0)
+        """Each new destination sets the capacity, because the limit can change."""
         self._users: dict[Host, str] = {}
         self._workloads: dict[tuple[str, int], Endpoint] = {}
         """The known endpoints by address. The port 0 stands for all ports of a pod."""
@@ -429,6 +429,7 @@ class PassthroughUpstream(Upstream):
         if host is None:
             # A sidecar has one caller, whose calls to a thousand web servers must leave room for its database.
             user = f"{client.principal or client.peer.host} {address.port}"
+            self._slots.capacity = with_reserve(self.connector.limits.destinations)
             while is_share_used(self._slots.held(user), self._room()) or not self._slots.take(user):
                 self._evict_idle_host()
             host = Host(endpoint, source)
@@ -440,7 +441,7 @@ class PassthroughUpstream(Upstream):
 
     def _room(self) -> int:
         """Views also take room, except those for callers."""
-        return with_reserve(self._capacity) - len(self.hosts) + (len(self.callers.views) if self.callers else 0)
+        return self._slots.capacity - len(self.hosts) + (len(self.callers.views) if self.callers else 0)
 
     def retire_host(self, host: Host) -> None:
         if host in self._users:
@@ -454,4 +455,4 @@ class PassthroughUpstream(Upstream):
                 self.called.clear()
                 self.retire_host(host)
                 return
-        raise self.usage.overflow("destinations", self._capacity)
+        raise self.usage.overflow("destinations", self.connector.limits.destinations)

@@ -49,6 +49,15 @@ class Upstreams:
         self._with_proxy_protocol: list[Upstream] = []
         """The upstreams whose connections each belong to one client."""
 
+    def set_limits(self) -> None:
+        """Take the new limits of the dependencies. Idle connections have the old ones, so they end."""
+        connector, deps = self._connector, self._deps
+        connector.limits = deps.limits
+        connector.waiting_calls.capacity = deps.limits.waiting_calls
+        if connector.http_limits != deps.http_limits:
+            connector.http_limits = deps.http_limits
+            connector.limit_idle(0, 0)
+
     def limit_idle(self, max_idle: int, max_size: float) -> None:
         """See ``Connector.limit_idle``."""
         self._connector.limit_idle(max_idle, max_size)
@@ -190,16 +199,9 @@ class Upstreams:
                 # Loaded here because many proxies have no DNS clusters.
                 from meshd.proxy.upstream.discovery import DnsUpstream
 
-                return DnsUpstream(
-                    cluster,
-                    connector,
-                    uniform,
-                    resolver=deps.resolver,
-                    refresh=deps.limits.dns_refresh,
-                    retry=deps.limits.dns_retry,
-                )
+                return DnsUpstream(cluster, connector, uniform, resolver=deps.resolver)
             case Discovery.ORIGINAL_DESTINATION:
-                return PassthroughUpstream(cluster, connector, uniform, capacity=deps.limits.destinations)
+                return PassthroughUpstream(cluster, connector, uniform)
             case Discovery.ENDPOINTS if cluster.name.startswith(MESH_NAME_PREFIX):
                 return ExposedUpstream(cluster, connector, uniform)
             case Discovery.ENDPOINTS if cluster.headless:

@@ -69,14 +69,9 @@ class DnsUpstream(Upstream):
         uniform: Callable[[], float],
         *,
         resolver: Resolver,
-        refresh: float,
-        retry: float,
     ) -> None:
-        """``refresh``: seconds between queries without a TTL; ``retry``: seconds after a failed query."""
         super().__init__(cluster, connector, uniform)
         self._resolver = resolver
-        self._default_refresh = refresh
-        self._retry = retry
         self._names: tuple[Endpoint, ...] = ()
         self._addresses: dict[str, tuple[str, ...]] = {}
         self._problems: dict[str, str] = {}
@@ -178,13 +173,14 @@ class DnsUpstream(Upstream):
             if is_ip_literal(name):
                 return
             failed = self._failure_events[name] = trio.Event()
-            refresh = self.cluster.dns_refresh or self._default_refresh
+            limits = self.connector.limits
+            refresh = self.cluster.dns_refresh or limits.dns_refresh
             if found:
                 failed_lookups = 0
                 wait = (await self._lifetime(name) or refresh) + JITTER * self._uniform()
             else:
                 failed_lookups += 1
-                wait = Backoff(self._retry, max(self._retry, refresh)).bound(failed_lookups)
+                wait = Backoff(limits.dns_retry, max(limits.dns_retry, refresh)).bound(failed_lookups)
             started = trio.current_time()
             with trio.move_on_after(wait):
                 await trio.sleep(FAILURE_BACKOFF.bound(failure_rounds))

@@ -45,22 +45,24 @@ _Record = tuple[Any, ...]
 
 
 class _Ring:
-    """Records of one kind, oldest first.
-
-    Args:
-        max_size: Maximum bytes of new records in a burst.
-        per_second: Maximum bytes of new records in every later second.
-    """
+    """Records of one kind, oldest first."""
 
     __slots__ = ("_per_second", "budget", "dropped_until", "max_size", "records", "size")
 
-    def __init__(self, max_size: float, per_second: float) -> None:
-        self.max_size = max_size
-        self._per_second = per_second
+    def __init__(self) -> None:
+        self.max_size = 0.0
+        self._per_second = 0.0
         self.records: deque[_Record] = deque()
         self.size = 0
-        self.budget = max_size
+        self.budget = 0.0
         self.dropped_until = -math.inf
+
+    def resize(self, max_size: float, per_second: float) -> None:
+        """Set the maximum bytes of new records in a burst, and in every later second."""
+        self.max_size = self.budget = max_size
+        self._per_second = per_second
+        while self.size > max_size:
+            self.drop()
 
     def refill(self, seconds: int) -> None:
         """This number of seconds has passed."""
@@ -110,8 +112,8 @@ class Recorder:
         """The headers and parameters that policies have made secret. None is removed, because old records remain."""
         self.searched_version: str | None = None
         """The last configuration whose names were added."""
-        self._successes = _Ring(max_size, max_size * (1.0 - FAILURE_SHARE) / SUCCESS_RETENTION)
-        self._failures = _Ring(max_size * FAILURE_SHARE, max_size * FAILURE_SHARE / FAILURE_RETENTION)
+        self._successes = _Ring()
+        self._failures = _Ring()
         self._count = 0
         self._second = 0
         self.started = 0.0
@@ -119,6 +121,13 @@ class Recorder:
         # The ends of the last exchange without a record, and of the last failure without space among the failures.
         self._skipped_until = -math.inf
         self._overflowed_at = -math.inf
+        self.resize(max_size)
+
+    def resize(self, max_size: int) -> None:
+        """Change the maximum size. The oldest records that no longer fit are removed."""
+        self.max_size = max_size
+        self._successes.resize(max_size, max_size * (1.0 - FAILURE_SHARE) / SUCCESS_RETENTION)
+        self._failures.resize(max_size * FAILURE_SHARE, max_size * FAILURE_SHARE / FAILURE_RETENTION)
 
     def dropped_until(self, *, only_failures: bool) -> float:
         """The time on trio's clock after which all exchanges have a record, or all failures."""

@@ -9,7 +9,6 @@ from typing import Any
 import pytest
 import trio
 
-from meshd.app.limits import parse
 from meshd.app.proxy.flag_overrides import with_flags
 from meshd.app.settings import GatewaySettings
 from meshd.config.compiler.snapshot import compile_snapshot
@@ -17,6 +16,7 @@ from meshd.config.model.mesh import Mesh as MeshModel
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.errors import MeshdError
 from meshd.protocol.snapshot.listener import HttpOverrides
+from meshd.proxy.flags import parse
 from meshd.testing import Mesh, respond
 from tests.support.builders.documents import documents
 from tests.support.builders.resources import ACCEPT_PLAINTEXT, mesh_config

@@ -13,7 +13,6 @@ import attrs
 import pytest
 import trio
 
-from meshd.app.limits import Setting
 from meshd.app.process import logs
 from meshd.app.proxy import group
 from meshd.app.proxy.group import SidecarGroup, SidecarOutput
@@ -27,6 +26,7 @@ from meshd.net.http.h1.client import H1ClientConnection
 from meshd.net.http.headers import RequestHead
 from meshd.net.owners import Owner, call_soon, process_problems, report_bug, run_job
 from meshd.net.writes import WriteThread
+from meshd.proxy.flags import Setting
 from meshd.telemetry.logs.writer import SharedSink
 from tests.support.fakes.backends import FakeUpstream, get_on
 from tests.support.mesh.engine import ListSink

@@ -14,7 +14,6 @@ import attrs
 import pytest
 import trio
 
-from meshd.app import limits
 from meshd.app.envoy.translation import envoy_limits
 from meshd.app.process import runtime
 from meshd.app.proxy.data_plane import LocalDataPlane
@@ -31,6 +30,7 @@ from meshd.control.sources.sidecars import workloads
 from meshd.errors import ProblemKind
 from meshd.net.owners import process_problems
 from meshd.protocol.messages.scraping import SCRAPING_VARIABLES
+from meshd.proxy import flags as limits
 from tests.support.builders.documents import documents
 from tests.support.builders.resources import resource
 from tests.support.builders.tls import CA

@@ -6,8 +6,8 @@ import attrs
 from hypothesis import given
 from hypothesis import strategies as st
 
-from meshd.app.limits import GATEWAY
 from meshd.app.workers.limits import MIN_WORKER_MEMORY, WorkerPosition, worker_limits
+from meshd.proxy.flags import GATEWAY
 
 MIB = 1024 * 1024
 

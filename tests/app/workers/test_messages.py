@@ -6,7 +6,6 @@ import json
 
 import pytest
 
-from meshd.app.limits import GATEWAY, SIDECAR
 from meshd.app.workers import messages
 from meshd.app.workers.messages import (
     Order,
@@ -20,6 +19,7 @@ from meshd.certs.spiffe.svid import Identity, SecretMaterial
 from meshd.errors import ConfigError
 from meshd.net.address import Address
 from meshd.proxy.addresses import Binding, Bindings
+from meshd.proxy.flags import GATEWAY, SIDECAR
 from meshd.proxy.upstream.endpoint import ConsecutiveErrors
 
 IDENTITY = Identity("spiffe://a/ns/b/sa/c", "chain\n", "key\n", "bundle\n", 1.5, 2.0, "ff")

@@ -15,7 +15,6 @@ import pytest
 import trio
 import trio.testing
 
-from meshd.app.limits import GATEWAY
 from meshd.app.process.runtime import open_dependencies
 from meshd.app.workers import messages
 from meshd.app.workers.limits import SharedCounts, WorkerPosition, make_memory
@@ -29,6 +28,7 @@ from meshd.protocol.snapshot.cluster import OutlierDetection
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import DirectResponse
 from meshd.proxy.addresses import Binding, Bindings
+from meshd.proxy.flags import GATEWAY
 from meshd.proxy.upstream.endpoint import ConsecutiveErrors
 from meshd.telemetry.metrics.labels import REQUEST_LABELS
 from meshd.telemetry.metrics.merge import Totals

@@ -9,7 +9,6 @@ from typing import Any
 import pytest
 import trio
 
-from meshd.app.limits import GATEWAY
 from meshd.app.process.resources import AUTO
 from meshd.app.process.runtime import ProcessDependencies, expected_error, open_dependencies
 from meshd.app.proxy.engine import make_engine
@@ -25,6 +24,7 @@ from meshd.errors import ConfigError, ProblemKind, StartError
 from meshd.net.address import Address
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.addresses import OwnConnections, ReservedNetwork
+from meshd.proxy.flags import GATEWAY
 from meshd.proxy.upstream.endpoint import ConsecutiveErrors
 from meshd.telemetry.metrics.prometheus import Registry
 from tests.support.system.programs import needs_linux

@@ -294,3 +294,21 @@ def active(admin: str) -> int:
     return sum(
         int(line.rpartition("::")[2]) for line in page.splitlines() if "silent" in line and "::rq_active::" in line
     )
+
+
+@pytest.mark.slow
+def test_all_workers_follow_a_proxy_config(tmp_path: Path) -> None:
+    variables = "{MESHD_GATEWAY_LIMIT: max-head=8k, MESHD_GATEWAY_LOG_FORMAT: json, MESHD_GATEWAY_LOG_LEVEL: debug}"
+    spec = f"{{environmentVariables: {variables}}}"
+    config = resource("ProxyConfig", "a", spec, namespace="istio-system", api="networking.istio.io/v1beta1")
+    with gateway(tmp_path) as (program, address, admin):
+
+        def statuses() -> set[int]:
+            return {fetch(f"http://{address}/", x_large="a" * 20_000).status for _ in range(10)}
+
+        assert statuses() == {200}
+        (tmp_path / "ingress.yaml").write_text(f"{HELLO}\n---\n{config}")
+        for worker in (1, 2):
+            program.wait_for(rf'"message": "configuration applied".*"worker": {worker}')
+        assert statuses() == {431}
+        assert "debug" in fetch(f"http://{admin}/logging", "POST").text

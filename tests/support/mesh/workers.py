@@ -12,7 +12,6 @@ from types import SimpleNamespace
 import attrs
 import trio
 
-from meshd.app.limits import GATEWAY
 from meshd.app.proxy import modes
 from meshd.app.proxy.engine import make_engine
 from meshd.app.settings import ProxySettings
@@ -24,6 +23,7 @@ from meshd.app.workers.supervisor import WorkerSupervisor
 from meshd.net.handover import BoundSocket, TransferableResources
 from meshd.net.owners import OWN_PROBLEMS, Problems
 from meshd.proxy.addresses import OwnConnections, ReservedNetwork
+from meshd.proxy.flags import GATEWAY
 from meshd.telemetry.metrics.prometheus import Registry
 
 

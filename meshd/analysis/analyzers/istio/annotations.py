@@ -48,6 +48,8 @@ from meshd.errors import ConfigError
 from meshd.protocol.messages import ambient
 from meshd.protocol.messages.proxy import GatewayTopology
 from meshd.protocol.messages.scraping import scraping_settings
+from meshd.protocol.snapshot.variables import CERTIFICATE_TTL
+from meshd.proxy.variables import read_variables
 
 MISPLACED: Final = Code(
     "IST0107",
@@ -69,6 +71,13 @@ INVALID: Final = Code(
     Level.WARNING,
     "An annotation has an invalid value.",
     "Use the format that the message names.",
+)
+INVALID_VARIABLE: Final = Code(
+    "MD0370",
+    "InvalidProxySetting",
+    Level.ERROR,
+    "A limit, log setting or certificate lifetime in a ProxyConfig or in proxyMetadata is invalid. Proxies ignore it.",
+    "Correct the value that the message names.",
 )
 DEPRECATED: Final = Code(
     "IST0135", "DeprecatedAnnotation", Level.INFO, "An annotation is deprecated.", "Use its replacement."
@@ -377,7 +386,12 @@ def unused_gateway_annotations(context: AnalyzerContext, document: Document) -> 
     yield from (NOT_SUPPORTED.problem(path, f'"{CONFIG}": {problem}') for problem in problems)
 
 
-@analyzer("meshd.ProxyVariables", "variables of MeshConfig and of ProxyConfigs have an effect", NOT_SUPPORTED)
+@analyzer(
+    "meshd.ProxyVariables",
+    "variables of MeshConfig and of ProxyConfigs have an effect",
+    NOT_SUPPORTED,
+    INVALID_VARIABLE,
+)
 @for_each(ConfigMap, ProxyConfigResource)
 def unused_variables(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
     """Finds variables for proxies that nothing reads."""
@@ -392,8 +406,10 @@ def unused_variables(context: AnalyzerContext, document: Document) -> Iterator[P
         scraping_settings(variables)
     except ConfigError as error:
         yield NOT_SUPPORTED.problem(path, f"injection refuses pods, because {error.message}")
+    for name, problem in read_variables(variables.items()).problems.items():
+        yield INVALID_VARIABLE.problem(path, f"{name}: {problem}")
     for name in variables:
-        problem = "" if name in {"", DNS_AUTO_ALLOCATE, *HTTP_10} else variable_problem(name)
+        problem = "" if name in {"", CERTIFICATE_TTL, DNS_AUTO_ALLOCATE, *HTTP_10} else variable_problem(name)
         if problem and name not in context.derived(_telemetry_words):
             yield NOT_SUPPORTED.problem(path, problem)
 

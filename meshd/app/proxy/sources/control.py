@@ -31,6 +31,7 @@ from meshd.net.address import Address
 from meshd.net.owners import run_job
 from meshd.net.virtual_time import is_virtual
 from meshd.protocol.messages.proxy import Registration
+from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.admin.server import Action
 
 if TYPE_CHECKING:
@@ -151,9 +152,13 @@ def create_control_source(
         if inbound is not None and inbound not in parts.engine.addresses.values():
             parts.idle_ports.open(inbound)
 
+    def apply(snapshot: Snapshot) -> None:
+        parts.applier.apply(snapshot)
+        agent.set_certificate_ttl(parts.applier.current.certificate_ttl)
+
     uses_envoy = bool(settings.envoy)
     callbacks = ProxyCallbacks(
-        apply=parts.applier.apply,
+        apply=apply,
         wait_applied=parts.applier.wait_applied,
         unconfirmed_reason=parts.applier.unconfirmed_reason,
         on_joined=on_joined,

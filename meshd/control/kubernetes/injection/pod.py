@@ -67,6 +67,7 @@ from meshd.durations import format_duration
 from meshd.errors import ConfigError
 from meshd.protocol.messages.proxy import MAX_LABELS, WORKLOAD_NAME
 from meshd.protocol.messages.scraping import ScrapingSettings, scraping_settings
+from meshd.protocol.snapshot.variables import LIMIT, flag_of, is_live, merge_variables
 
 INBOUND_PORT, OUTBOUND_PORT, DNS_PORT = 15006, 15001, 15053
 DRAIN_GRACE: Final = 5.0
@@ -155,9 +156,7 @@ def inject(pod: Mapping[str, Any], sidecar: Sidecar, workload: str = "", namespa
         ConfigError: an annotation, or the pod's own container for the proxy, is invalid.
     """
     pod = without_istio(pod)
-    if sidecar.variables_of is not None:
-        variables = sidecar.variables_of(namespace, object_at(pod, "metadata", "labels"))
-        sidecar = attrs.evolve(sidecar, metadata={**sidecar.metadata, **variables})
+    sidecar = attrs.evolve(sidecar, metadata=_start_variables(pod, sidecar, namespace))
     if sidecar.replaces_ztunnel(pod):
         sidecar = attrs.evolve(sidecar, metadata={**sidecar.metadata, **dns_settings(pod)})
         pod = without_sidecar_settings(pod)
@@ -339,6 +338,16 @@ def _node_capture(flags: list[str]) -> str:
 def _env_variable(name: str, value: str) -> dict[str, Any]:
     # Kubernetes would replace $(NAME) in the text.
     return {"name": name, "value": value.replace("$", "$$")}
+
+
+def _start_variables(pod: Mapping[str, Any], sidecar: Sidecar, namespace: str) -> dict[str, str]:
+    """The variables of the configuration that the proxy needs at its start. A copy of another would hide its changes."""
+    variables = dict(sidecar.metadata)
+    if sidecar.variables_of is not None:
+        variables = merge_variables(variables, sidecar.variables_of(namespace, object_at(pod, "metadata", "labels")))
+    if envoy_image(object_at(pod, "metadata", "annotations"), sidecar.envoy_image):
+        return {name: value for name, value in variables.items() if not is_live(name) or flag_of(name) == LIMIT}
+    return {name: value for name, value in variables.items() if not is_live(name)}
 
 
 def _proxy_container(pod: Mapping[str, Any], sidecar: Sidecar, workload: str) -> dict[str, Any]:

@@ -20,6 +20,8 @@ from meshd.protocol.messages.proxy import ContainerPort
 REPLACEMENT_WAIT: Final = 15.0
 """Seconds for which calls wait for the next container of a service, as for the sidecar of a new one."""
 ADAPTERS_DIRECTORY: Final = "/etc/meshd/adapters"
+LISTS_DIRECTORY: Final = "/etc/meshd/lists"
+REDIS_LOGINS_FILE: Final = "/etc/meshd/redis-logins"
 OWN_PROXY: Final = "meshd.dev/own-proxy"
 """The label of a container whose sidecar has its own process."""
 LOG_PREFIX: Final = re.compile(rb"([a-z0-9][-a-z0-9]{0,62})/([\w.-]+) \| ")
@@ -65,7 +67,9 @@ class ProxyPlan:
     labels: tuple[tuple[str, str], ...] = ()
     sites: tuple[str, ...] = ()
     has_adapters: bool = False
-    """Whether its container has ``ADAPTERS_DIRECTORY``."""
+    has_lists: bool = False
+    has_redis_logins: bool = False
+    """These three tell whether its container has the directory or file."""
     public_ports: tuple[tuple[int, int], ...] = ()
     """The ports of Gateways, each with the port of the machine at which Docker publishes it."""
     tunnel_address: str = ""

@@ -239,7 +239,7 @@ def _open_descriptors(kernel: Kernel, container: Container, opened: ExitStack) -
 
 def shares_proxy(context: ProxyContext, workload: ContainerWorkload) -> bool:
     """Whether a new sidecar runs in the proxy of its namespace."""
-    return not (workload.has_own_proxy or context.adapters)
+    return not (workload.has_own_proxy or context.mounts.adapters)
 
 
 def shared_proxy_name(context: ProxyContext, namespace: str) -> str:
@@ -359,7 +359,7 @@ async def _provide_proxy(context: ProxyContext, name: str, namespace: str) -> Co
     """The running container with the present settings; None if it has ended already."""
     variables = proxies.inherited_variables()
     # The address of a forward proxy can have a password.
-    digest = hashlib.sha256(repr((context.image, variables)).encode()).hexdigest()[:16]
+    digest = hashlib.sha256(repr((context.image, variables, context.mounts.binds)).encode()).hexdigest()[:16]
     # COMPAT(0.9.0): its agent finds no container for this label, and so removes the proxy after a rollback.
     owner = f"namespace={namespace} {digest}"
     present = await _inspect_awake(context, name)
@@ -375,7 +375,12 @@ async def _provide_proxy(context: ProxyContext, name: str, namespace: str) -> Co
         # The supervisor limits this time itself, because it depends on the applications.
         "StopTimeout": -1,
         "Labels": {ROLE: SHARED_ROLE, OWNER: owner, NAMESPACE: namespace},
-        "HostConfig": {"NetworkMode": "none", "CapAdd": SUPERVISOR_CAPABILITIES, **proxies.confinement(SIDECAR_USER)},
+        "HostConfig": {
+            "NetworkMode": "none",
+            "CapAdd": SUPERVISOR_CAPABILITIES,
+            "Binds": context.mounts.binds,
+            **proxies.confinement(SIDECAR_USER),
+        },
     }
     identifier = await proxies.create_container(context, name, settings)
     await context.engine.request("POST", f"/containers/{identifier}/start")

@@ -26,6 +26,7 @@ from meshd.features.docker.capture.containers import OWNER, ROLE, Container
 from meshd.features.docker.capture.engine import DockerEngine, EngineError
 from meshd.features.docker.capture.kernel import Kernel
 from meshd.features.docker.capture.messages import ContainerState, ProxyPlan
+from meshd.features.docker.capture.settings import ProxyMounts
 from meshd.internals import switch
 from meshd.net.abc import Connection
 from meshd.net.address import Address
@@ -81,8 +82,7 @@ class ProxyContext:
     """Adds a join token, the roots, and the name of the machine. It waits until the machine has joined the mesh."""
     image_name: str = ""
     """It replaces the ID in ``image``. The containerd store before Docker 28.2 drops an image whose tag has moved."""
-    adapters: str = ""
-    """The machine's directory with the Python filters of all proxies. No label or mount of a project changes it."""
+    mounts: ProxyMounts = ProxyMounts()
     keep_log: Callable[[str, str, str], None] = lambda _identifier, _container, _service: None
     """``ProxyLogs.follow``."""
     keep_shared_log: Callable[[str, str, str], None] = lambda _identifier, _container, _namespace: None
@@ -110,17 +110,13 @@ async def create_proxy(
         MeshdError: the control plane or the engine refuses.
     """
     plan = await complete_plan(context, plan)
-    binds = []
-    if context.adapters:
-        plan = attrs.evolve(plan, has_adapters=True)
-        binds.append(f"{context.adapters}:{messages.ADAPTERS_DIRECTORY}:ro")
     body = {
         **settings,
         "Entrypoint": [*LAUNCHER, PROXY_PROGRAM],
         "Env": [f"{messages.PLAN_VARIABLE}={write(plan).decode()}", *inherited_variables()],
         "User": f"{user}:{user}",
         "Labels": {ROLE: "gateway" if plan.is_gateway else "sidecar", **settings["Labels"]},
-        "HostConfig": {**settings["HostConfig"], "Binds": binds, **confinement(user)},
+        "HostConfig": {**settings["HostConfig"], "Binds": context.mounts.binds, **confinement(user)},
     }
     return await create_container(context, name, body)
 
@@ -132,7 +128,13 @@ async def complete_plan(context: ProxyContext, plan: ProxyPlan) -> ProxyPlan:
         MeshdError: the control plane refuses.
     """
     ports = range(messages.FIRST_CONTROL_PORT, messages.FIRST_CONTROL_PORT + context.control_planes)
-    return attrs.evolve(await context.authorize(plan), control=",".join(f"https://127.0.0.1:{each}" for each in ports))
+    return attrs.evolve(
+        await context.authorize(plan),
+        control=",".join(f"https://127.0.0.1:{each}" for each in ports),
+        has_adapters=bool(context.mounts.adapters),
+        has_lists=bool(context.mounts.lists),
+        has_redis_logins=bool(context.mounts.redis_logins),
+    )
 
 
 def inherited_variables() -> list[str]:

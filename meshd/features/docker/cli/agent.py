@@ -86,6 +86,22 @@ class DockerFlags(NamedTuple):
             "--adapters", help="The directory with Python filters, which all sidecars and the gateway can read."
         ),
     ] = None
+    lists: Annotated[
+        Path | None,
+        parsers.directory_option(
+            "--lists",
+            help="The directory with the files of AccessLists and Passwords, for all sidecars and the gateway.",
+        ),
+    ] = None
+    redis_logins: Annotated[
+        Path | None,
+        parsers.file_option(
+            "--redis-logins",
+            exists=True,
+            dir_okay=False,
+            help="The file with the passwords for Redis servers, for all sidecars and the gateway.",
+        ),
+    ] = None
 
     def settings(self, access: ControlAccess) -> DockerSettings | None:
         """The settings of these flags; None without ``--docker``."""
@@ -112,6 +128,8 @@ class DockerFlags(NamedTuple):
             https_port=self.https_port,
             local_control=None if access.ca_hash or access.trust_bundle else self.control_state,
             adapters=None if self.adapters is None else self.adapters.absolute(),
+            lists=None if self.lists is None else self.lists.absolute(),
+            redis_logins=None if self.redis_logins is None else self.redis_logins.absolute(),
         )
 
 

@@ -115,7 +115,7 @@ class DockerAgent:
                 lambda index: self._connect_control(index, deps),
                 self._authorize,
                 image_name="" if container is None or self.docker.image else container.image_name,
-                adapters=self.docker.adapters_source({} if container is None else container.mounts),
+                mounts=self.docker.proxy_mounts({} if container is None else container.mounts),
                 keep_log=logs.follow,
                 keep_shared_log=logs.follow_shared,
                 moved=self._load_moved(),

@@ -13,12 +13,11 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager, ExitStack, closing, suppress
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import attrs
 import trio
 
-from meshd.app.limits import Setting
 from meshd.app.process import runtime
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.app.proxy.lifecycle import Proxy
@@ -54,6 +53,7 @@ from meshd.protocol.snapshot.listener import FilterChain
 from meshd.protocol.snapshot.names import BLACK_HOLE, PASSTHROUGH, VIRTUAL_INBOUND, VIRTUAL_OUTBOUND
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.config import CompiledSnapshot
+from meshd.proxy.flags import Setting
 from meshd.units import MIB, SECONDS
 
 if TYPE_CHECKING:
@@ -381,8 +381,17 @@ def _open_proxy(
     return open_proxy(settings, attrs.evolve(deps, hostname=plan.hostname), create_role, relays_metrics=True)
 
 
-def _workload(plan: ProxyPlan) -> Workload:
-    return Workload(plan.namespace, plan.service_account, plan.service, plan.labels)
+def _common_settings(plan: ProxyPlan, directory: Path) -> dict[str, Any]:
+    """Fields of ``ProxySettings``."""
+    return {
+        "control": ControlAccess(plan.control, plan.token, plan.trust_bundle),
+        "workload": Workload(plan.namespace, plan.service_account, plan.service, plan.labels),
+        "state": directory,
+        "default_limits": LIMITS,
+        "adapters": Path(messages.ADAPTERS_DIRECTORY) if plan.has_adapters else None,
+        "lists": Path(messages.LISTS_DIRECTORY) if plan.has_lists else None,
+        "redis_logins": Path(messages.REDIS_LOGINS_FILE) if plan.has_redis_logins else None,
+    }
 
 
 def _sidecar(plan: ProxyPlan, state: ContainerState, directory: Path) -> tuple[ProxySettings, CreateRole[Role]]:
@@ -390,14 +399,10 @@ def _sidecar(plan: ProxyPlan, state: ContainerState, directory: Path) -> tuple[P
         return ListenAddress(Address(host, port), explicit=True)
 
     settings = SidecarSettings(
-        control=ControlAccess(plan.control, plan.token, plan.trust_bundle),
-        workload=_workload(plan),
-        state=directory,
+        **_common_settings(plan, directory),
         captured=True,
         tunnel=bool(plan.tunnel_host),
         tunnel_control_host=plan.tunnel_host,
-        limits=LIMITS,
-        adapters=Path(messages.ADAPTERS_DIRECTORY) if plan.has_adapters else None,
         advertise=Address(state.registered_host, 0),
         inbound=fixed("", messages.INBOUND_PORT),
         outbound=fixed("127.0.0.1", messages.OUTBOUND_PORT),
@@ -413,11 +418,7 @@ def _gateway(plan: ProxyPlan, directory: Path) -> tuple[ProxySettings, CreateRol
     from meshd.app.proxy.gateway import GatewayRole
 
     settings = GatewaySettings(
-        control=ControlAccess(plan.control, plan.token, plan.trust_bundle),
-        workload=_workload(plan),
-        state=directory,
-        limits=LIMITS,
-        adapters=Path(messages.ADAPTERS_DIRECTORY) if plan.has_adapters else None,
+        **_common_settings(plan, directory),
         ports=tuple(PortMap(port, Address("", inner)) for port, inner in messages.GATEWAY_PORTS.items()),
         tunnels=Address(plan.tunnel_host, messages.GATEWAY_TUNNEL_PORT) if plan.tunnel_address else None,
         advertise=plan.tunnel_address,

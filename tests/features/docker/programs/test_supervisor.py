@@ -22,6 +22,7 @@ from meshd.features.docker.capture.kernel import Kernel
 from meshd.features.docker.capture.messages import OWN_PROXY, ProxyPlan
 from meshd.features.docker.capture.placement import Application, create_sidecar, find_sidecar
 from meshd.features.docker.capture.proxies import MachinePort, ProxyContext
+from meshd.features.docker.capture.settings import ProxyMounts
 from meshd.features.docker.programs import supervisor
 from meshd.net.address import Address
 from meshd.net.handover import BoundSocket
@@ -231,6 +232,8 @@ async def test_the_proxy_of_a_namespace_has_no_network_and_a_new_image_gets_a_ne
 
 @pytest.mark.parametrize(("labels", "adapters"), [({OWN_PROXY: "true"}, ""), ({}, "/adapters")])
 async def test_a_label_or_python_filters_give_a_sidecar_its_own_container(context, labels, adapters):
-    await create_sidecar(attrs.evolve(context, adapters=adapters), application("web", labels), PLAN, MachinePort(), [])
+    await create_sidecar(
+        attrs.evolve(context, mounts=ProxyMounts(adapters)), application("web", labels), PLAN, MachinePort(), []
+    )
     (body,) = context.engine.bodies
     assert (body["HostConfig"]["NetworkMode"], "CapAdd" in body["HostConfig"]) == ("container:web", False)

@@ -5,10 +5,10 @@ from __future__ import annotations
 import attrs
 import pytest
 
-from meshd.app.limits import GATEWAY, SIDECAR, Limits, fields, parse, with_settings
 from meshd.app.process import resources
 from meshd.errors import ConfigError
 from meshd.net.http.limits import HttpLimits
+from meshd.proxy.flags import GATEWAY, SIDECAR, Limits, fields, parse, with_settings
 from meshd.proxy.limits import DnsLimits, ProxyLimits
 from tests.support.system.programs import needs_linux
 
