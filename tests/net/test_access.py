@@ -61,6 +61,9 @@ def test_a_connection_has_an_owner(sockets, bound, called):
         assert find_owner(*addresses).user == os.geteuid()
         client.shutdown(socket.SHUT_WR)
         assert find_owner(*addresses).user == os.geteuid()
+    # The kernel may forget the user of a closed socket, and then reports 0.
+    closed = find_owner(*addresses)
+    assert closed is None or closed.user in (None, os.geteuid())
 
 
 def test_a_remote_client_is_not_the_owner_of_a_listener_at_its_port(sockets):

@@ -396,7 +396,8 @@ def may_match(template: str, match: StringMatch) -> bool:
 def _with_placeholders(path: str, count: int) -> str:
     """A rewrite usually keeps the end of a path, so the last variable segments are those of the record."""
     segments = path.split("/")
-    for index in [index for index, each in enumerate(segments) if each == FOLDED_TEXT][-count:]:
+    indexes = [index for index, each in enumerate(segments) if each == FOLDED_TEXT]
+    for index in indexes[::-1][:count]:
         segments[index] = PLACEHOLDER
     return "/".join(segments)
 
