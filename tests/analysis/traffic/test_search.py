@@ -18,10 +18,11 @@ from meshd.analysis.traffic.narrowing import Narrowing
 from meshd.analysis.traffic.outcomes import CallOutcome
 from meshd.analysis.traffic.search import VariantSearch
 from meshd.analysis.traffic.simulation import CallConfiguration, Callers
-from meshd.analysis.traffic.values import TOKEN, Part, Place
+from meshd.analysis.traffic.values import TOKEN, Part, Place, distinct_paths
 from meshd.analysis.traffic.variants import PossibleRequest
 from meshd.protocol.messages.calls import CallKind, RecordedCalls
 from meshd.protocol.snapshot import matching
+from meshd.protocol.snapshot.matches import MatchKind, StringMatch
 from tests.support.builders.resources import app_policy, deployment, resource
 from tests.support.builders.traffic import GET, HOST, INGRESS, PAGE, SERVICES, configuration, policy, routes
 from tests.support.seeds import more_seeds
@@ -390,3 +391,8 @@ def test_random_changes_have_the_result_of_brute_force(seed: int) -> None:
 
 def test_a_value_with_a_prefix_and_a_suffix_is_found() -> None:
     assert_agrees_with_brute_force(*(allow(when("request.headers[x-a]", each)) for each in ("a*", "*b")))
+
+
+def test_a_segment_that_a_rewrite_adds_is_not_variable() -> None:
+    match = StringMatch(MatchKind.EXACT, "/v/7/a")
+    assert distinct_paths("/a", "/v/0/a", (match,)) == distinct_paths("/a", "/v/0/a", ())
