@@ -51,6 +51,7 @@ _CORE_GROUPS: Final[Mapping[str, Mapping[str, Entry]]] = {
         "apply": Entry("config.command:apply", "Create or update resources from files"),
         "publish": Entry("publish.command:publish", "Publish a service at a host, with HTTPS"),
         "unpublish": Entry("publish.command:unpublish", "Remove a published host or path"),
+        "external": Entry("external.command:app", "Let services call an external API, with its key"),
         "get": Entry("config.command:get", "List resources, or print them as YAML"),
         "edit": Entry("config.command:edit", "Edit a resource in your editor"),
         "delete": Entry("config.command:delete", "Delete resources"),

@@ -99,7 +99,13 @@ def check_route(route: Route, report: ReportDifference) -> None:
 
 
 def check_cluster(cluster: Cluster, report: ReportDifference) -> None:
-    """Report the fields of a cluster."""
+    """Report the fields of a cluster.
+
+    Raises:
+        ConfigError: It has keys. Only a snapshot that was saved without Envoy does.
+    """
+    if cluster.secret_headers is not None:
+        raise ConfigError(f"Envoy cannot add keys from Secrets: {WITHOUT_ENVOY}", origin=f"cluster {cluster.name}")
     if cluster.proxy_header_in_mtls or cluster.max_response_head:
         report(_NGINX)
     resource = f"cluster {cluster.name}"

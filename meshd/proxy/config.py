@@ -286,6 +286,13 @@ class CompiledSnapshot:
         chains = (select_chain(listener.listener, each) for each in (opaque, tls, http))
         return all(chain is None or _is_blocked(listener.chains_by_id[id(chain)], request) for chain in chains)
 
+    def check_host(self, exchange: Exchange, host: str) -> None:
+        """Raises ``Denied`` if an EgressPolicy forbids connections to a host. Such a call is no error of the host."""
+        process = self.snapshot.process
+        if process is not None and (reason := process.denial_of(host)):
+            exchange.cluster = BLACK_HOLE
+            raise Denied(reason)
+
     def names(self) -> Names:
         """The names of the mesh, computed when they are first needed."""
         if self._names is None:

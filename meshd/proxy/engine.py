@@ -140,6 +140,7 @@ class Engine:
             limits=deps.limits,
             pipes=deps.pipes,
             resolver=deps.resolver,
+            read_secret=deps.secret,
             counters=counters,
             request_ids=RequestIds(deps.rng.getrandbits),
             date=DateLine(deps.wall_clock),

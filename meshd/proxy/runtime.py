@@ -92,6 +92,8 @@ class Runtime:
     logins: Logins
     """The private upstream connections of clients."""
     listen_addresses: ListenAddresses
+    read_secret: Callable[[str], str]
+    """The current text of a secret of the snapshot; "" if it is missing."""
 
     # These implement methods of ``Exchange``. Their modules import the exchange, so it cannot import them.
     start_task: Callable[[Callable[[], Awaitable[None]]], None]

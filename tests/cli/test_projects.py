@@ -43,6 +43,8 @@ FINDS_A_MESH = {
     "cert verify": ("root.pem",),
     "edit": ("vs", "shop"),
     "unpublish": ("shop.test",),
+    **dict.fromkeys(("external add", "external remove"), ("api.test",)),
+    "external list": (),
     "accept-loss": ("files",),
     "proxy-config": ("routes", "shop"),
     "explain": ("GET", "http://shop/", "--from", "web"),

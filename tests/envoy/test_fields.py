@@ -79,7 +79,7 @@ REFUSED = (
 """The filters with which the translation refuses a snapshot, so their fields do not matter."""
 DELEGATED = ("Adapter", "MixerRules", "Password", "Quotas", "RoutePasswords", "CredentialRemoval", "HttpsRedirect")
 """The supervisor runs these filters, with all their fields."""
-WITHOUT_CONTENT = ("MetadataMatch", "MixerReports")
+WITHOUT_CONTENT = ("MetadataMatch", "MixerReports", "SecretHeaders", "SecretHeader")
 """The only field with such a value is refused or reported, whatever its content is."""
 IGNORED = {
     "The process beside Envoy uses it.": """

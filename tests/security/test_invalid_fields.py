@@ -181,6 +181,10 @@ EXAMPLES = {
         "AccessList", f"{{{SELECTOR}, action: ALLOW, entries: [192.0.2.7]}}", (received("/", client="192.0.2.8"),), INBOUND["uncovered"]
     ),
     "adapter": Example("Adapter", f"{{{SELECTOR}, file: a.py}}", **INBOUND),
+    "egress": Example(
+        "EgressPolicy", "{host: pay.test, serviceAccounts: [worker], keys: [{header: x-key, secret: a}]}",
+        OUTBOUND["protected"], (sent("http://unknown.test/"),), scope="host",
+    ),
     "tls": Example("DestinationRule", f"{{host: pay.test, exportTo: [.], trafficPolicy: {{{TLS}}}}}", **RULE),
     "tls of a port": Example(
         "DestinationRule",

@@ -26,6 +26,7 @@ from meshd.analysis.analyzers.istio.destination_rules import UNKNOWN_HOST
 from meshd.analysis.analyzers.istio.gateways import credential_names
 from meshd.analysis.analyzers.istio.virtual_services import NOT_FOUND, gateway_key
 from meshd.analysis.analyzers.meshd.certificates import GATEWAY_CERTIFICATE_UNUSABLE, certificate_refs, frontend_ca_refs
+from meshd.analysis.analyzers.meshd.egress import KEY_MISSING
 from meshd.analysis.analyzers.meshd.gateway_api import NOT_ATTACHED, NOT_REACHABLE, ROUTE_KINDS, route_backends
 from meshd.analysis.analyzers.meshd.ingress import NO_CLASS, is_for_nginx
 from meshd.analysis.analyzers.meshd.policies import workload_selector
@@ -36,6 +37,7 @@ from meshd.analysis.comparison.sources import Source, provider_key
 from meshd.analysis.repository.absence import has_namespace
 from meshd.analysis.repository.nearest import nearest_paths
 from meshd.config.extensions.access_list import AccessList
+from meshd.config.extensions.egress_policy import EgressPolicy
 from meshd.config.extensions.password import Password
 from meshd.config.kinds.fields import look_up, look_up_list
 from meshd.config.kinds.gateway_api import gateway as gateway_api
@@ -137,6 +139,9 @@ class _Resolver:
                 yield from self._authorization_policy()
             case Password(secret=secret) | AccessList(secret=secret) if secret:
                 yield self._named(("spec", "secret"), "Secret", None, secret, ENTRIES_MISSING)
+            case EgressPolicy(keys=keys):
+                for path, key in with_paths(keys, "spec", "keys"):
+                    yield self._named((*path, "secret"), "Secret", None, key.secret, KEY_MISSING)
             case route if isinstance(route, ROUTE_KINDS):
                 yield from self._route()
             case _ if (document.key.group, document.kind) == (INGRESS, "Ingress"):

@@ -28,7 +28,7 @@ from meshd.config.yaml.document import parse_path
 from meshd.grouping import grouped
 from meshd.protocol.snapshot.filters import Authorization, ExternalAuthorization, TokenRules
 from meshd.protocol.snapshot.matches import Direction
-from meshd.text import format_count
+from meshd.text import first_names, format_count
 
 MATCH_ALL_RULE = Rule()
 
@@ -148,6 +148,18 @@ def _policy_lines(
         only = () if len(selected) == len(subjects) else tuple(dict.fromkeys(each.name for each in selected))
         endpoint_names = tuple(dict.fromkeys(each.endpoint_name for each in selected if each.endpoint_name))
         yield policy, PolicyLine(name, _effect_text(policy), config.places.of(name), only, endpoint_names)
+
+
+def egress_lines(config: MeshConfiguration, host: str) -> Iterator[PolicyLine]:
+    """The EgressPolicies of a host, which its callers apply."""
+    for policy in config.mesh.egress_policies:
+        spec = policy.resource
+        if spec.host != host:
+            continue
+        effect = f"allows {first_names(spec.serviceAccounts) or 'no caller'}"
+        if spec.keys:
+            effect += f", and adds {first_names(key.header for key in spec.keys)}"
+        yield PolicyLine(str(policy), effect, config.places.of(str(policy)))
 
 
 _ORDER = (

@@ -222,7 +222,7 @@ def describe_service(config: MeshConfiguration, service: Service, nodes: Running
         destinations=destination_lines(config, service),
         mutual_tls=_mtls_lines(config, service, policy_subjects),
         authentications=policies.authentication_lines(config, policy_subjects),
-        policies=policies.policies_of(config, policy_subjects),
+        policies=(*policies.egress_lines(config, service.host), *policies.policies_of(config, policy_subjects)),
     )
     return attrs.evolve(description, surprises=tuple(_service_warnings(config, service, description, subjects)))
 

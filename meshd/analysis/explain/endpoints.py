@@ -15,7 +15,7 @@ from meshd.analysis.explain.routing import end_decision
 from meshd.config.model.discovery.localities import NETWORK
 from meshd.config.model.discovery.workloads import Backend, selects
 from meshd.config.model.proxy import ProxyAttributes
-from meshd.errors import ConfigError
+from meshd.errors import ConfigError, Denied
 from meshd.grouping import grouped
 from meshd.net.address import Address
 from meshd.net.http.headers import RequestHead
@@ -36,6 +36,7 @@ from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.tunnels import TUNNEL_NETWORK
 from meshd.proxy.addresses import parse_authority_address
 from meshd.proxy.dns.records import unreachable_port_reason
+from meshd.proxy.http.credentials import secret_values
 from meshd.proxy.reasons import blocked_host_reason, closed_connection_reason, missing_destination_reason
 from meshd.proxy.upstream.names import no_endpoints_reason, unknown_endpoint_reason, workload_name
 from meshd.request.exchange import ConnectionInfo
@@ -145,6 +146,7 @@ def _locality_difference(first: str, locality: str) -> str:
 
 
 UNAVAILABLE: Final = 503
+MASKED_VALUE: Final = "***"
 
 
 def select_endpoints(
@@ -243,6 +245,34 @@ def send_to_application(snapshot: Snapshot, request: RequestHead, decision: Deci
     if not reason:
         return decision
     return _fail_decision(decision, record, reason, UNAVAILABLE)
+
+
+def with_secret_headers(snapshot: Snapshot, request: RequestHead, decision: Decision, record: Recorder) -> Decision:
+    """Adds the headers of an EgressPolicy without their values, or refuses as ``proxy/http/credentials.py`` does."""
+    cluster = find_cluster(snapshot, decision.cluster)
+    if cluster is None or cluster.secret_headers is None or decision.verdict is not Verdict.ALLOW:
+        return decision
+    sent = RequestHead(request.method, request.target, decision.rewritten.host.encode() or request.authority)
+    versions = {secret.name: secret.version for secret in snapshot.secrets}
+    try:
+        values = secret_values(cluster, sent, lambda name: MASKED_VALUE if versions.get(name) else "")
+    except Denied as error:
+        record(Step("cluster", -1, matched=False, because=error.detail, name=cluster.name))
+        return end_decision(decision, Verdict.DENY, error.detail, error.status)
+    added = {name.decode(): MASKED_VALUE for name, _ in values}
+    kept = (pair for pair in decision.headers if pair[0] not in added)
+    return attrs.evolve(decision, headers=(*kept, *added.items()))
+
+
+def refuse_denied_host(snapshot: Snapshot, info: ConnectionInfo, decision: Decision, record: Recorder) -> Decision:
+    """Ends an outbound TCP connection that an EgressPolicy forbids, as ``proxy/downstream/tcp.py`` does."""
+    if snapshot.process is None or info.direction is not Direction.OUTBOUND or decision.route_config:
+        return decision
+    reason = snapshot.process.denial_of(info.server_name)
+    if not reason:
+        return decision
+    record(Step("cluster", -1, matched=False, because=reason, name=decision.cluster))
+    return end_decision(decision, Verdict.DENY, reason)
 
 
 def explain_blocked_host(snapshot: Snapshot, request: RequestHead, decision: Decision) -> Decision:

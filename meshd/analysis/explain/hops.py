@@ -41,11 +41,13 @@ from meshd.analysis.explain.endpoints import (
     endpoint_names,
     endpoint_weights,
     explain_blocked_host,
+    refuse_denied_host,
     select_endpoints,
     send_to_application,
     send_to_named_host,
     with_excluded_localities,
     with_missing_mirrors,
+    with_secret_headers,
 )
 from meshd.analysis.explain.first_hop import (
     DecidingProxy,
@@ -137,6 +139,7 @@ def _decide_http(
     for routed, head in decide_http_request(snapshot, call, accepted, decision, select=select, is_empty=is_empty):
         steps: list[Step] = []
         sent = send_to_application(snapshot, head, routed, steps.append) if accepted.http.route_by_port else routed
+        sent = with_secret_headers(snapshot, head, sent, steps.append)
         yield explain_blocked_host(snapshot, head, sent).with_steps(steps)
 
 
@@ -161,8 +164,10 @@ def _with_endpoints(
     endpoints_known: Callable[[Cluster], bool],
 ) -> Decision:
     steps: list[Step] = []
+    info = attrs.evolve(accepted.info, server_name=accepted.info.server_name or call.host)
     if decision.cluster and decision.verdict is Verdict.ALLOW:
-        info = attrs.evolve(accepted.info, server_name=accepted.info.server_name or call.host)
+        decision = refuse_denied_host(snapshot, info, decision, steps.append)
+    if decision.cluster and decision.verdict is Verdict.ALLOW:
         decision = select_endpoints(snapshot, info, decision, steps.append, endpoints_known)
         decision = send_to_named_host(snapshot, info.direction, call, decision, steps.append)
         decision = with_missing_mirrors(snapshot, decision)

@@ -147,8 +147,8 @@ def _secret_resources(name: str, namespace: str) -> tuple[str, ...]:
 def _data_users(document: Document, mesh: Mesh) -> AppliesTo:
     """A gateway can use the Secrets and ConfigMaps of any namespace, and a caller the CA certificates of any service."""
     key = document.namespace, document.name
-    granted = {namespace for namespace, name in mesh.gateway_secrets if split_secret_name(name, namespace) == key}
-    namespaces = {document.namespace, *granted}
+    holders = {holder for holder, name in mesh.gateway_secrets if split_secret_name(name, holder) == key}
+    namespaces = {document.namespace, *(holder.partition("/")[0] for holder in holders)}
     keys = {*document.resource.data, *getattr(document.resource, "stringData", ())}
     is_for_all = document.namespace == mesh.root_namespace or not keys.isdisjoint(("ca.crt", "cacert"))
     return lambda proxy: is_for_all or proxy.kind == GATEWAY or proxy.namespace in namespaces

@@ -23,7 +23,7 @@ _NO_CLASS: Final = "MD0071"
 _NO_PROVIDER: Final = "MD0097"
 REFUSAL_CODES: Final = frozenset(
     {_NO_PROVIDER, SUBSTITUTE_IN_FORCE}
-    | {"MD0060", "MD0076", "MD0160", "MD0170", "MD0173", "MD0174", "MD0210", "MD0254"}
+    | {"MD0060", "MD0076", "MD0160", "MD0170", "MD0173", "MD0174", "MD0210", "MD0254", "MD0380", "MD0381"}
 )
 """The codes of resources whose traffic the proxies refuse."""
 DIFFERENCE_CODES: Final = frozenset(

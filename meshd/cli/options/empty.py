@@ -13,7 +13,7 @@ STRICT_COMMANDS: Final = frozenset(
     {
         *("apply", "edit", "delete", "rollback", "publish", "unpublish", "accept-loss", "forget", "rollout", "quota"),
         *("token", "operator", "ca", "cert ban", "cert unban", "cert retry", "login", "logout", "join"),
-        *("propose record", "propose enforce", "wait", "backup", "restore", "state"),
+        *("external", "propose record", "propose enforce", "wait", "backup", "restore", "state"),
     }
 )
 """These commands and groups change a mesh, or confirm a change. They accept no empty value, except for ``MAY_BE_EMPTY``."""

@@ -70,6 +70,11 @@ SECTIONS: Final[Mapping[str, Mapping[str, str]]] = {
         "Requests and certificate": "strip-prefix host-header cert key no-cert",
         "The change": "dry-run wait timeout force",
     },
+    "external add": {
+        COMMON: "for bearer-file header-file namespace control",
+        "Keys and TLS": "remove-header ca-file allow-intercepts",
+        "The change": "dry-run print-keys wait timeout force",
+    },
     "rollout deploy": {
         COMMON: "build probe probe-rate timeout drain-timeout control",
         "Volumes": "*-volumes",

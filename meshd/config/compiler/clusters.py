@@ -252,7 +252,7 @@ def compile_clusters(
     builder = _ClusterBuilder(service, client, tls_client, rules, versions, problems)
     clusters = tuple(builder.cluster(*each) for each in _cluster_policies(service, merged))
     closed = closed_clusters(service, rules)
-    return tuple(_closed(each, closed[each.name]) if each.name in closed else each for each in clusters)
+    return tuple(closed_cluster(each, closed[each.name]) if each.name in closed else each for each in clusters)
 
 
 def closed_clusters(service: Service, rules: tuple[NamedResource[DestinationRule], ...]) -> dict[str, str]:
@@ -272,7 +272,8 @@ def closed_clusters(service: Service, rules: tuple[NamedResource[DestinationRule
     return reasons
 
 
-def _closed(cluster: Cluster, reason: str) -> Cluster:
+def closed_cluster(cluster: Cluster, reason: str) -> Cluster:
+    """A cluster that finds no endpoints by itself."""
     plain = attrs.evolve(cluster, headless=False, logical_dns=False, dynamic_dns=False)
     return attrs.evolve(plain, discovery=Discovery.ENDPOINTS, health_problem=reason)
 

@@ -13,6 +13,7 @@ from collections.abc import Callable, Collection, Iterable
 
 import attrs
 
+from meshd.config.compiler.clusters import closed_cluster
 from meshd.config.compiler.servers import servers_of
 from meshd.config.compiler.view import ProxyView
 from meshd.config.model.discovery.membership import Target
@@ -34,7 +35,7 @@ from meshd.config.model.unsupported.parts import (
     Workloads,
 )
 from meshd.protocol.snapshot import names
-from meshd.protocol.snapshot.cluster import Cluster, Discovery
+from meshd.protocol.snapshot.cluster import Cluster
 from meshd.protocol.snapshot.envoy import ISTIO_PORTS
 from meshd.protocol.snapshot.filters import Authorization, AuthorizationPolicy, AuthorizationRule, FilterSpec
 from meshd.protocol.snapshot.listener import FilterChain, Listener, TcpProxy
@@ -223,7 +224,7 @@ def _refuse_chains(snapshot: Snapshot, refusal: TrafficRefusal, test: ChainTest)
         if outbound or refusal.exemptions:
             tables.update((chain.http.route_table, str(listener.port)))
             return chain
-        return _with_http_10(
+        return with_http_10(
             attrs.evolve(chain, http=attrs.evolve(chain.http, filters=_with_deny_policy(chain.http.filters, refusal)))
         )
 
@@ -242,7 +243,7 @@ def with_chains(snapshot: Snapshot, change: Callable[[Listener, FilterChain], Fi
     return attrs.evolve(snapshot, listeners=tuple(map(changed, snapshot.listeners)))
 
 
-def _with_http_10(chain: FilterChain) -> FilterChain:
+def with_http_10(chain: FilterChain) -> FilterChain:
     """A chain that also gets HTTP/1.0. After protocol detection, a proxy would forward such requests as TCP."""
     if chain.http is None or not chain.match.application_protocols or chain.tls is not None:
         return chain
@@ -291,7 +292,7 @@ def _refuse_routes(
         if chain.http.virtual_host in displaced:
             # The listener of a service ignores domains, and would bypass the refusal.
             chain = attrs.evolve(chain, http=attrs.evolve(chain.http, virtual_host=refusal.name))
-        return _with_http_10(chain)
+        return with_http_10(chain)
 
     return with_chains(attrs.evolve(snapshot, route_tables=tuple(map(refused, snapshot.route_tables))), refused_chain)
 
@@ -402,13 +403,11 @@ def _refuse_clusters(snapshot: Snapshot, refusal: TrafficRefusal, clusters: Clus
     if not cluster_names:
         return snapshot
 
-    def refused(cluster: Cluster) -> Cluster:
-        plain = attrs.evolve(cluster, headless=False, logical_dns=False, dynamic_dns=False)
-        return attrs.evolve(plain, discovery=Discovery.ENDPOINTS, health_problem=refusal.reason)
-
     return attrs.evolve(
         snapshot,
-        clusters=tuple(refused(each) if each.name in cluster_names else each for each in snapshot.clusters),
+        clusters=tuple(
+            closed_cluster(each, refusal.reason) if each.name in cluster_names else each for each in snapshot.clusters
+        ),
         endpoints=tuple(
             attrs.evolve(each, endpoints=()) if each.cluster in cluster_names else each for each in snapshot.endpoints
         ),

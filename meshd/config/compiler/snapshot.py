@@ -21,6 +21,14 @@ from meshd.config.compiler.ambient import (
 )
 from meshd.config.compiler.clusters import ExtraClusters
 from meshd.config.compiler.dataflow import MeshDataflow
+from meshd.config.compiler.egress import (
+    EgressAccess,
+    denied_clusters,
+    egress_access,
+    with_closed_clusters,
+    with_outbound_access,
+    with_secret_headers,
+)
 from meshd.config.compiler.endpoint_updates import StaticOutbound, complete_outbound
 from meshd.config.compiler.excerpts import separate_excerpt
 from meshd.config.compiler.gateway import compile_tunnel_clusters
@@ -93,6 +101,7 @@ class _OutboundChanges(NamedTuple):
     checks: tuple[CallerCheck, ...]
     """The policies of waypoints that the proxy carries out as a caller."""
     refusals: tuple[TrafficRefusal, ...]
+    egress: EgressAccess | None
 
 
 @attrs.frozen
@@ -274,15 +283,19 @@ def _compile_static_outbound(
     shared = flow.call(compile_outbound, view.outbound_mesh, shared_view, tracing, flow)
     if not any(changes):
         return StaticOutbound(shared, shared_view)
-    snapshot, (patches, checks, refusals) = shared.snapshot, changes
+    snapshot, (patches, checks, refusals, egress) = shared.snapshot, changes
     if patches:
         from meshd.config.compiler.patches import apply_patches, patch_clusters
 
         snapshot = apply_patches(snapshot, patches, view, Direction.OUTBOUND)
         snapshot = patch_clusters(snapshot, patches, "outbound")
     snapshot = with_checks(snapshot, checks) if checks else snapshot
+    refused = refused_clusters(snapshot, refusals)
+    if egress is not None:
+        refused |= denied_clusters(snapshot, egress.denied)
+        snapshot = with_outbound_access(snapshot, egress, mesh.secrets)
     half = SnapshotHalf(refuse_traffic(snapshot, refusals), place=(shared.place, changes))
-    return StaticOutbound(half, shared_view, refused_clusters(snapshot, refusals))
+    return StaticOutbound(half, shared_view, refused)
 
 
 def _patch_own_part(snapshot: Snapshot, view: ProxyView) -> tuple[Snapshot, tuple[TranslatedPatch, ...]]:
@@ -343,7 +356,8 @@ def _compile_own_part(mesh: Mesh, scope: ProxyAttributes, flow: MeshDataflow) ->
         snapshot = snapshot if scope.intercept else patched
     differences = pod_address_differences(view.mesh, view.scope)
     checks = () if view.mesh.waypoints is None else caller_checks(view, differences.add)
-    snapshot = _with_differences(snapshot, differences)
+    egress = flow.call(egress_access, mesh, scope) if mesh.egress_policies else EgressAccess()
+    snapshot = _with_differences(snapshot, differences.union(egress.differences))
     if checks and view.is_gateway:
         # A gateway adds no listeners itself, so its clusters need no checks.
         snapshot = attrs.evolve(with_checks(snapshot, checks), clusters=snapshot.clusters)
@@ -357,6 +371,8 @@ def _compile_own_part(mesh: Mesh, scope: ProxyAttributes, flow: MeshDataflow) ->
         refused = refused_clusters(snapshot, received)
         snapshot = refuse_traffic(snapshot, (*received, *unknown), view.targets)
     snapshot, static_outbound = add_tracing_to_snapshot(view, snapshot, sending, receiving), None
+    refused |= denied_clusters(snapshot, egress.denied)
+    snapshot = _with_egress_access(snapshot, view, egress)
     if view.is_gateway:
         destinations = SnapshotHalf(Snapshot(clusters=snapshot.clusters, endpoints=snapshot.endpoints), place=scope)
         static_outbound = StaticOutbound(destinations, view.shared_view, refused, routed)
@@ -367,9 +383,22 @@ def _compile_own_part(mesh: Mesh, scope: ProxyAttributes, flow: MeshDataflow) ->
         None if view.is_gateway else view.shared_view,
         static_outbound,
         None if sending is None else sending.specification,
-        _OutboundChanges(patches, checks, outbound),
+        _OutboundChanges(patches, checks, outbound, egress if egress != EgressAccess() else None),
         _cluster_of(view) if knows_pod_addresses(view.scope) else None,
     )
+
+
+def _with_egress_access(snapshot: Snapshot, view: ProxyView, egress: EgressAccess) -> Snapshot:
+    """The proxy's own part, which has all clusters of a gateway, and those that the filters of a sidecar call."""
+    if egress.headers:
+        snapshot = with_secret_headers(snapshot, egress.headers, view.mesh.secrets)
+    if not egress.denied:
+        return snapshot
+    snapshot = with_closed_clusters(snapshot, egress.denied)
+    if view.is_gateway:
+        return snapshot
+    process = attrs.evolve(snapshot.process or ProcessSettings(), denied_hosts=egress.denied)
+    return attrs.evolve(snapshot, process=process)
 
 
 def _with_differences(snapshot: Snapshot, differences: set[Difference]) -> Snapshot:

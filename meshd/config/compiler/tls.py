@@ -28,7 +28,14 @@ from meshd.config.model.discovery.services import Service
 from meshd.config.model.discovery.workloads import Backends
 from meshd.config.model.gateway_api.annotations import CONFIG_MAP, CREDENTIAL, OWN_CERTIFICATE
 from meshd.config.model.resource import NamedResource
-from meshd.config.model.secrets import CA_SUFFIX, KUBERNETES_PREFIX, PASSWORD_PREFIXES, secret_at, value_of, version
+from meshd.config.model.secrets import (
+    CA_SUFFIX,
+    KUBERNETES_PREFIX,
+    PASSWORD_PREFIXES,
+    secret_at,
+    value_of,
+    version,
+)
 from meshd.config.validation.fields import known_curves
 from meshd.protocol.snapshot import names
 from meshd.protocol.snapshot.ciphers import allowed_suites

@@ -1,20 +1,21 @@
-"""The substitutes for an invalid Sidecar and for invalid mesh settings, which can limit outbound calls. Pure."""
+"""The substitutes for an invalid Sidecar, EgressPolicy or mesh settings, which can limit outbound calls. Pure."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 import attrs
 
 from meshd.config.documents.repair import as_meant, texts_in, with_field_names
+from meshd.config.extensions.egress_policy import EgressPolicy
 from meshd.config.kinds.kubernetes import ConfigMap
 from meshd.config.kinds.mesh.config import MeshConfig, OutboundTrafficPolicy
 from meshd.config.kinds.networking.proxies import Sidecar
 from meshd.config.kinds.problems import Level
 from meshd.config.validation.registry import validate
-from meshd.config.yaml.document import Document
+from meshd.config.yaml.document import Document, Path
 from meshd.config.yaml.loader import ENVELOPE, Loader, LoadResult
 from meshd.config.yaml.parser import parse
 from meshd.config.yaml.writer import to_yaml
@@ -22,6 +23,7 @@ from meshd.config.yaml.writer import to_yaml
 POLICY: Final = "outboundTrafficPolicy"
 _CLOSED: Final = {"mode": "REGISTRY_ONLY"}
 _REGISTRY_ONLY: Final = re.compile(r"^[^#\n]*REGISTRY_ONLY", re.MULTILINE)
+_HOST: Final = re.compile(r"(?:[a-z0-9-]{1,63}\.){1,20}[a-z0-9-]{1,63}")
 _STRICTEST_SETTINGS: Final[Mapping[str, object]] = {
     POLICY: _CLOSED,
     "meshMTLS": {"minProtocolVersion": "TLSV1_3"},
@@ -40,6 +42,13 @@ def sidecar_content(spec: Mapping[str, Any]) -> dict[str, Any]:
     if "REGISTRY_ONLY" in map(str.upper, texts_in(dict(spec))):
         meant[POLICY] = _CLOSED
     return meant
+
+
+def policy_substitutes(spec: Mapping[str, Any], _error_paths: set[Path]) -> Iterator[Mapping[str, Any]]:
+    """An EgressPolicy that allows no caller, if its host can be read. The host may be written as a URL."""
+    for text in texts_in(with_field_names(dict(spec), EgressPolicy).get("host")):
+        if host := _HOST.search(text.lower()):
+            yield {"host": host[0]}
 
 
 def settings_substitute(loader: Loader, loaded: LoadResult, *, strictest: bool) -> Document | None:

@@ -40,6 +40,7 @@ from meshd.config.kinds.registry import (
     EXTENSIONS,
     GATEWAY_API,
     INGRESS,
+    MESHD,
     MIXER,
     NETWORKING,
     SECURITY,
@@ -119,6 +120,8 @@ def _with_selection(written: Spec, key: Key) -> Spec | None:
         # Its host limits the effect, so without a readable selector it counts for its own namespace.
         spec = _with_selector(written, key.kind)
         return {**written, "exportTo": ["."]} if spec is None or "targetRefs" in spec else spec
+    if key.kind == "EgressPolicy":
+        return written
     if key.group in (GATEWAY_API, INGRESS, MIXER) or kind in UNSUPPORTED_PROTECTIONS or kind in _ENCRYPTION_SUBSTITUTES:
         return written
     spec = _with_selector(written, key.kind)
@@ -453,6 +456,7 @@ _SUBSTITUTES: Final[Mapping[tuple[str, str], Callable[[Spec, set[Path]], Iterato
     (NETWORKING, "VirtualService"): _RouteKind(VirtualService, "http", "match", _DIRECT_REFUSAL).substitutes,
     (GATEWAY_API, "HTTPRoute"): _RouteKind(HTTPRoute, "rules", "matches").substitutes,
     (GATEWAY_API, "GRPCRoute"): _RouteKind(GRPCRoute, "rules", "matches").substitutes,
+    (MESHD, "EgressPolicy"): egress.policy_substitutes,
     **_ENCRYPTION_SUBSTITUTES,
     **(_MIXER_SUBSTITUTES if "mixer" in FEATURES else {}),
 }

@@ -7,7 +7,16 @@ from __future__ import annotations
 
 from typing import Final
 
-from meshd.config.extensions import access_list, adapter, header_policy, password, quota, rate_limit, workload_identity
+from meshd.config.extensions import (
+    access_list,
+    adapter,
+    egress_policy,
+    header_policy,
+    password,
+    quota,
+    rate_limit,
+    workload_identity,
+)
 from meshd.config.kinds.registry import ISTIO_KINDS, KUBERNETES_KINDS, MESHD, Kind
 from meshd.features import load_parts
 
@@ -18,6 +27,7 @@ MESHD_KINDS: Final = (
     password.EXTENSION,
     header_policy.EXTENSION,
     quota.EXTENSION,
+    egress_policy.EXTENSION,
     workload_identity.EXTENSION,
 )
 

@@ -174,7 +174,9 @@ UNSUPPORTED_PROTECTIONS: frozenset[tuple[str, str]] = frozenset(
 )
 """Other kinds that can refuse requests. They are kept as plain data, so that proxies refuse what they select."""
 
-OUTBOUND_KINDS: frozenset[str] = frozenset({"DestinationRule", "BackendTLSPolicy", "ServiceEntry", "Sidecar"})
+OUTBOUND_KINDS: frozenset[str] = frozenset(
+    {"DestinationRule", "BackendTLSPolicy", "ServiceEntry", "Sidecar", "EgressPolicy"}
+)
 """Kinds that can encrypt or limit outbound calls."""
 
 PROTECTING_KINDS: frozenset[str] = frozenset(

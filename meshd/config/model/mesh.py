@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import attrs
 
+from meshd.config.extensions.egress_policy import EgressPolicy
 from meshd.config.extensions.registry import KINDS, POLICY_KINDS
 from meshd.config.extensions.workload_identity import WorkloadIdentity
 from meshd.config.kinds.fields import TRUE, Map, UntypedResource
@@ -52,7 +53,7 @@ from meshd.config.model.proxy import Groups
 from meshd.config.model.resource import NamedResource, Resource
 from meshd.config.model.routing import ingress
 from meshd.config.model.routing.delegates import merge_delegates
-from meshd.config.model.secrets import ca_config_maps, inline_users, policy_grants
+from meshd.config.model.secrets import ca_config_maps, credential_grants, inline_users, policy_grants
 from meshd.config.model.settings import config_of
 from meshd.config.model.unsupported.parts import TrafficRefusal, accepts_unenforced
 from meshd.config.model.unsupported.policies import selected_gateway
@@ -170,6 +171,7 @@ class Mesh:
     request_authentications: tuple[NamedResource[RequestAuthentication], ...] = ()
     extensions: tuple[NamedResource[Any], ...] = ()
     """The policies of ``meshd.dev``, one kind after the other."""
+    egress_policies: tuple[NamedResource[EgressPolicy], ...] = ()
     envoy_filters: tuple[EnvoyFilter, ...] = ()
     """In the order in which they apply."""
     raw_resources: tuple[RawResource, ...] = ()
@@ -186,7 +188,8 @@ class Mesh:
     secrets: Mapping[tuple[str, str], Secret] = attrs.field(factory=dict, repr=False)
     """The Secrets by namespace and name, including ConfigMaps with CA certificates (``secrets.CONFIG_MAP_PREFIX``)."""
     gateway_secrets: frozenset[tuple[str, str]] = frozenset()
-    """The namespaces of proxies, each with the name of a certificate in another namespace that they may use."""
+    """The namespaces of proxies, each with the name of a certificate in another namespace that they may use. It also has
+    the ``credential_grants``."""
     gateway_accounts: frozenset[tuple[str, str]] = frozenset()
     """The namespaces and service accounts of the proxies that are deployed for the Gateway API."""
     health_problems: Mapping[tuple[str, str], str] = attrs.field(factory=dict, repr=False)
@@ -255,6 +258,8 @@ class Mesh:
         ingress_routes, ingress_gateways = ingress.translate(ingresses, services, config, lists)
         envoy_filters = index.envoy_filters(config, lists)
         extensions = tuple(each for kind in POLICY_KINDS for each in resources(kind.name))
+        egress_policies = resources("EgressPolicy")
+        grants = (*policy_grants(extensions, config.rootNamespace), *credential_grants(egress_policies))
         of_mixer = {kind.name: resources(kind.name) for kind in KINDS if kind.group == MIXER and kind.name in kinds}
         return cls(
             config=config,
@@ -268,6 +273,7 @@ class Mesh:
             authorization_policies=resources("AuthorizationPolicy"),
             request_authentications=resources("RequestAuthentication"),
             extensions=extensions,
+            egress_policies=egress_policies,
             envoy_filters=envoy_filters,
             raw_resources=index.raw_resources(config),
             refusals=index.refusals(config, envoy_filters),
@@ -276,7 +282,7 @@ class Mesh:
             workload_identities=resources("WorkloadIdentity"),
             proxy_configs=resources("ProxyConfig"),
             telemetries=resources("Telemetry"),
-            gateway_secrets=translated.secrets.union(nginx.secrets, policy_grants(extensions, config.rootNamespace)),
+            gateway_secrets=translated.secrets.union(nginx.secrets, grants),
             gateway_accounts=frozenset(
                 (each.namespace, account(each)) for each in gateway_api.get("Gateway", ()) if is_deployed(each)
             ),

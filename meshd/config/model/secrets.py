@@ -12,9 +12,11 @@ import json
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from enum import Enum
+from itertools import product
 from typing import Any, Final
 from weakref import WeakKeyDictionary
 
+from meshd.config.extensions.egress_policy import EgressPolicy
 from meshd.config.kinds.fields import DEFAULT_NAMESPACE, Map
 from meshd.config.kinds.kubernetes import Secret
 from meshd.config.kinds.networking.proxies import Gateway, ServerTLSmode
@@ -28,7 +30,7 @@ from meshd.config.validation.fields import HTTP, parse_protocol_name
 from meshd.config.validation.gateway import names_no_certificate
 from meshd.config.yaml.document import Document
 from meshd.protocol.messages.proxy import MAX_PEM_SIZE, MAX_SECRET_SIZE, SecretResponse
-from meshd.protocol.snapshot.root import ACME_CERTIFICATE, ACME_CHALLENGE
+from meshd.protocol.snapshot.root import ACME_CERTIFICATE, ACME_CHALLENGE, SecretRef
 from meshd.text import NotText, read_text
 
 KUBERNETES_PREFIX: Final = "kubernetes://"
@@ -43,6 +45,12 @@ PASSWORD_MAP: Final = "htpasswd-map://"  # noqa: S105 - a scheme
 LIST_ENTRIES: Final = "entries://"
 """The same for the key ``entries``, which has the API keys or other entries of an AccessList."""
 PASSWORD_PREFIXES: Final = (PASSWORD_FILE, PASSWORD_MAP, LIST_ENTRIES)
+HEADER_CREDENTIAL: Final = "credential://"
+"""The prefix of ``NAMESPACE/NAME`` for the value of a header, which is in the key ``CREDENTIAL_KEY``."""
+CREDENTIAL_KEY: Final = "credential"
+"""The key is fixed, so that the author of an EgressPolicy cannot have any other Secret sent to a host."""
+MAX_CREDENTIAL_SIZE: Final = 8000
+"""Common servers accept 8 KiB for one header line."""
 _INLINE_USERS: Final = "Password/"
 """The prefix of a Password's name among Secrets, for its field ``users``."""
 VERSION_LENGTH: Final = 16
@@ -73,7 +81,7 @@ def may_have_key(
 ) -> bool:
     """Whether an identity may have the private key or the password hashes of a secret.
 
-    This is the only such decision. It takes only what a certificate proves, because a proxy declares its own kind,
+    Only ``credential_grants`` also make such a decision. It takes only what a certificate proves, because a proxy declares its own kind,
     labels and name. ``granted`` is ``Mesh.gateway_secrets``, or ``acme_grants`` for an automatic certificate.
     """
     if name.startswith(PASSWORD_FILE) and f"/{_INLINE_USERS}" in name:
@@ -169,6 +177,61 @@ def policy_grants(policies: Iterable[NamedResource[Any]], root_namespace: str) -
                 yield from ((GATEWAY_NAMESPACE, name), (CHART_NAMESPACE, name))
 
 
+def credential_name(namespace: str, secret: str) -> str:
+    """The name in a snapshot for the value of a header."""
+    return f"{HEADER_CREDENTIAL}{namespace}/{secret}"
+
+
+def credential_grants(policies: Iterable[NamedResource[EgressPolicy]]) -> Iterator[tuple[str, str]]:
+    """Each ``_credential_holder`` with a ``credential_name`` that it may have.
+
+    Kubernetes RBAC does not apply, because a Role to list Secrets would give the key to the application too.
+    """
+    for policy in policies:
+        spec = policy.resource
+        for account, key in product(spec.accounts(policy.namespace), spec.keys):
+            name = credential_name(policy.namespace, key.secret)
+            yield account, name
+            if spec.allowIntercepts:
+                yield f"{account}/intercept", name
+
+
+def _credential_holder(scope: ProxyAttributes) -> str:
+    """What the certificate of a proxy proves. That of an intercept is valid only for an intercept."""
+    account = f"{scope.namespace}/{scope.service_account}"
+    return f"{account}/intercept" if scope.intercept else account
+
+
+def credential_problem(text: str) -> str:
+    """Why a text without surrounding whitespace cannot be the value of a header; "" if it can. It quotes nothing."""
+    if not text:
+        return "is empty"
+    if len(text) > MAX_CREDENTIAL_SIZE:
+        return f"has more than {MAX_CREDENTIAL_SIZE} characters"
+    if "\n" in text:
+        return "has several lines, but a header has only one"
+    if not (text.isascii() and text.isprintable()):
+        return "has a character that is not printable ASCII"
+    return ""
+
+
+def credential_ref(secrets: Mapping[tuple[str, str], Secret], name: str) -> SecretRef:
+    """The reference to the value of a header. An invalid one counts as missing."""
+    secret = secret_at(secrets, name, "")
+    return SecretRef(name, version(secret) if secret is not None and _credential(secret) else "")
+
+
+def _credential(secret: Secret) -> str:
+    """The value of a header; "" if it is invalid."""
+    text = credential_text(secret)
+    return "" if credential_problem(text) else text
+
+
+def credential_text(secret: Secret) -> str:
+    """The key ``CREDENTIAL_KEY``, without the line end of the file from which it came."""
+    return value_of(secret, CREDENTIAL_KEY).strip()
+
+
 def inline_users(policies: Iterable[NamedResource[Any]]) -> dict[tuple[str, str], Secret]:
     """The ``users`` of Passwords in the form of ``Mesh.secrets``, so that no snapshot contains a hash."""
     return {
@@ -196,6 +259,9 @@ def find_secret(
         granted: Secrets that proxies of other namespaces may have too (``Mesh.gateway_secrets``).
         access: What Kubernetes RBAC allows.
     """
+    if name.startswith(HEADER_CREDENTIAL):
+        secret = secret_at(secrets, name, "") if (_credential_holder(scope), name) in granted else None
+        return None if secret is None else SecretResponse(name, version(secret), key=_credential(secret))
     # A key would stay on the developer's machine after the end of the intercept.
     has_key = not scope.intercept and may_have_key(scope.namespace, scope.service_account, name, granted, access)
     if name.startswith(PASSWORD_PREFIXES):
@@ -259,6 +325,8 @@ def available_secret_names(
             (name,) if name.endswith(CA_SUFFIX) or name.startswith(PASSWORD_PREFIXES) else (name, f"{name}{CA_SUFFIX}")
         )
         yield from (each for each in names if secret_at(secrets, each, "") is not None)
+    credentials = sorted(name for holder, name in granted if holder == _credential_holder(scope))
+    yield from (name for name in credentials if secret_at(secrets, name, "") is not None)
 
 
 def ca_config_maps(config_maps: Iterable[Document]) -> dict[tuple[str, str], Secret]:
@@ -303,7 +371,7 @@ def split_secret_name(name: str, namespace: str) -> tuple[str, str] | None:
         # The name may contain the namespace, but proxies may not have Secrets of other namespaces.
         owner, _, short_name = name.removeprefix(KUBERNETES_PREFIX).rpartition("/")
         return (namespace, short_name) if owner in {"", namespace} else None
-    if name.startswith((CREDENTIAL, *PASSWORD_PREFIXES)):
+    if name.startswith((CREDENTIAL, HEADER_CREDENTIAL, *PASSWORD_PREFIXES)):
         owner, _, short_name = name.partition("://")[2].partition("/")
         return owner, short_name
     if name.startswith(CONFIG_MAP):

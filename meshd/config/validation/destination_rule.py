@@ -132,7 +132,7 @@ def check_client_tls(tls: ClientTLSSettings, path: Path, *, namespace: str, priv
         )
         for name in (*files, *(["credentialName"] if tls.credentialName else [])):
             yield no_effect((*path, name), f"{name} has no effect with {tls.mode}: {reason}")
-    elif tls.credentialName and not private:
+    elif tls.credentialName and not private and not tls.credentialName.startswith(CONFIG_MAP):
         yield no_effect(
             (*path, "credentialName"),
             "sidecars ignore credentialName unless the DestinationRule has a workloadSelector; gateways use it",

@@ -31,7 +31,7 @@ _KINDS: Final = {
     NETWORKING: ("VirtualService", "DestinationRule", "ServiceEntry", "Sidecar", "ProxyConfig", "EnvoyFilter"),
     TELEMETRY: ("Telemetry",),
     EXTENSIONS: ("WasmPlugin", "TrafficExtension"),
-    MESHD: ("AccessList", "Adapter", "HeaderPolicy", "Password", "Quota", "RateLimit", "Rollout"),
+    MESHD: ("AccessList", "Adapter", "EgressPolicy", "HeaderPolicy", "Password", "Quota", "RateLimit", "Rollout"),
     CORE: ("Service", "Secret", "ServiceAccount"),
     APPS: ("Deployment", "DaemonSet", "StatefulSet", "ReplicaSet"),
     "batch": ("Job", "CronJob"),

@@ -373,6 +373,25 @@ class EndpointGroup:
 
 
 @attrs.frozen
+class SecretHeader:
+    """A request header whose value is ``prefix``, followed by the text of the secret with the name ``secret``."""
+
+    name: str
+    secret: str
+    prefix: str = ""
+
+
+@attrs.frozen
+class SecretHeaders:
+    """What an EgressPolicy adds to the HTTP requests for a cluster."""
+
+    policy: str
+    headers: tuple[SecretHeader, ...] = ()
+    refusal: str = ""
+    """Why the cluster must not get the headers. Its requests are then refused."""
+
+
+@attrs.frozen
 class Cluster:
     """A group of equivalent endpoints and the settings for connections to them."""
 
@@ -443,6 +462,7 @@ class Cluster:
     """The local IP address of connections to the endpoints; "" lets the kernel choose it."""
     original_source: bool = False
     """Connections to the application come from the address of each caller instead."""
+    secret_headers: SecretHeaders | None = None
 
     @property
     def inbound(self) -> bool:

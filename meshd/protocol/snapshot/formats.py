@@ -62,10 +62,15 @@ class Gate:
         self.__attrs_init__(name, since, covers, protects)
 
 
+EGRESS_GATE: Final = Gate("some parts of EgressPolicies", 15, "ProcessSettings.denied_hosts", protects=False)
+"""Routes and clusters refuse these hosts too, but not at every port."""
 GATES: Final[tuple[Gate, ...]] = (
     Gate("", 15, "TunnelGateway.node", protects=False),
     Gate("", 15, "Intercept.paths", "Intercept.service", "Intercept.port", "Registration.intercept_paths", protects=False),
     Gate("limits and log settings from a ProxyConfig", 15, "ProcessSettings.variables", protects=False),
+    # The compiler makes an older proxy refuse the host instead.
+    Gate("", 15, "Cluster.secret_headers", protects=True),
+    EGRESS_GATE,
 )  # fmt: skip
 
 

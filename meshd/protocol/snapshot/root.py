@@ -240,6 +240,12 @@ class ProcessSettings:
     """Those of ``proxyMetadata`` for its flags (``variables.py``). Others than live ones have no value: it may be secret."""
     intercepts: tuple[Intercept, ...] = ()
     """Those of the whole mesh. A developer's sidecar gets those of its namespace."""
+    denied_hosts: tuple[tuple[str, str], ...] = ()
+    """The hosts to which EgressPolicies allow no connection of a sidecar, at any port, each with the reason."""
+
+    def denial_of(self, host: str) -> str:
+        """The reason in ``denied_hosts`` for any spelling of a host; "" if it has none."""
+        return dict(self.denied_hosts).get(host.lower().removesuffix("."), "")
 
 
 @attrs.frozen

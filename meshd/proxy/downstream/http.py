@@ -729,6 +729,7 @@ async def open_tunnel(exchange: ProxyExchange, connect: Callable[[Address, str],
         raise ProtocolError(
             f"CONNECT needs a destination HOST:PORT: {error}", detail="invalid_connect_authority"
         ) from error
+    exchange.config.check_host(exchange, target.host)
     destination = Address(await _resolve(exchange, target), target.port)
     is_own_port = destination.port in (connection.destination_port, connection.local.port)
     if is_own_port or exchange.runtime.listen_addresses.is_own(destination):

@@ -223,8 +223,11 @@ class TcpConnection:
         config = self._config
         tcp = self._chain.tcp
         assert tcp is not None
-        upstream = self._choose_upstream(tcp)
         called = exchange.connection.local
+        process = config.snapshot.process
+        if process is not None and process.denied_hosts and exchange.connection.direction is Direction.OUTBOUND:
+            config.check_host(exchange, exchange.connection.server_name or config.external_name(called))
+        upstream = self._choose_upstream(tcp)
         instance: Host | None = None
         if isinstance(called, InstanceDestination) and upstream.cluster.name != BLACK_HOLE:
             upstream, instance = called.instance.find_host(config.upstream, upstream)

@@ -23,6 +23,7 @@ from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.names import stable_cluster
 from meshd.proxy.http.attempts import UpstreamAttempts, add_protocol_hint, apply_header_overrides
 from meshd.proxy.http.body import WHOLE
+from meshd.proxy.http.credentials import HeaderValues, secret_values, with_values
 from meshd.proxy.http.headers import ATTEMPT_COUNT, WAIT_HEADER, WAITING_UPLOAD
 from meshd.proxy.http.logins import target_with_login
 from meshd.proxy.http.marks import INTERCEPTED_BY, REAL_SERVICE, SERVED_BY
@@ -269,8 +270,11 @@ async def make_attempts(attempts: UpstreamAttempts) -> ResponseHead:
     exchange = attempts.exchange
     outcome: ResponseHead | Exception
     while True:
-        attempts.begin_attempt()
         upstream = attempts.upstream
+        secrets: HeaderValues | None = None
+        if upstream.cluster.secret_headers is not None:
+            secrets = secret_values(upstream.cluster, exchange.request, exchange.runtime.read_secret)
+        attempts.begin_attempt()
         try:
             host = attempts.pick_nowait() or await attempts.pick()
             attempts.host = host
@@ -285,7 +289,7 @@ async def make_attempts(attempts: UpstreamAttempts) -> ResponseHead:
             exchange.current = stream
             if exchange.failure is not None:
                 raise exchange.failure
-            head = _record_connection(attempts, lease.pooled)
+            head = _record_connection(attempts, lease.pooled, secrets)
             started = exchange.runtime.now()
             body = exchange.request_body
             if body.state is WHOLE and len(body.unsent) <= MAX_FIRST_PIECE_SIZE:
@@ -396,7 +400,9 @@ _GRPC_UNKNOWN: Final = 2
 """The status that the caller sees when a gRPC call ends without one."""
 
 
-def _record_connection(attempts: UpstreamAttempts, pooled: PooledConnection) -> RequestHead:
+def _record_connection(
+    attempts: UpstreamAttempts, pooled: PooledConnection, secrets: HeaderValues | None
+) -> RequestHead:
     """Record the connection of an attempt, and return the head to send there."""
     exchange = attempts.exchange
     exchange.upstream_local = pooled.local
@@ -415,6 +421,8 @@ def _record_connection(attempts: UpstreamAttempts, pooled: PooledConnection) -> 
     if attempts.upstream.cluster.is_outside:
         # Whoever has the mark of an intercept reaches a developer's machine.
         head = without_marks(head)
+    if secrets is not None:
+        head = with_values(head, secrets)
     return _announce_wait(attempts, head) if pooled.mtls and exchange.runtime.limits.endpoint_wait else head
 
 

@@ -28,7 +28,7 @@ from meshd.protocol.messages.graph import (
 )
 from meshd.protocol.messages.reasons import reason_of
 from meshd.protocol.snapshot.matches import Direction
-from meshd.protocol.snapshot.names import BLACK_HOLE, BLOCK_ALL, PASSTHROUGH
+from meshd.protocol.snapshot.names import BLACK_HOLE, BLOCK_ALL, EGRESS_POLICY_PREFIX, PASSTHROUGH
 from meshd.protocol.snapshot.route import first_cluster
 from meshd.request.exchange import ConnectionInfo, Exchange
 from meshd.telemetry.graph.reporter import PendingReport
@@ -206,7 +206,7 @@ def destination_of(entry: Entry) -> tuple[str, str]:
     host = _host(entry)
     if not host or cluster not in NO_SERVICE:
         return "", ""
-    if cluster == BLACK_HOLE:
+    if cluster == BLACK_HOLE or (entry.route is not None and entry.route.name.startswith(EGRESS_POLICY_PREFIX)):
         return cluster, f"{BLOCKED_PREFIX}{host}"
     # A redirect succeeds without a cluster, and a tunnel needs no route.
     known = cluster == PASSTHROUGH or 0 < entry.status < 400 or is_failed_tunnel(entry.method, entry)

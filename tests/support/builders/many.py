@@ -324,6 +324,12 @@ CASES = {
             "ports: [{number: 80, name: http, protocol: HTTP}, {number: 443, name: tls, protocol: TLS}]",
         )
     ),
+    "egress-policy": _sidecar(
+        _networking(
+            "ServiceEntry", "hosts: [h$n.test], resolution: DNS, ports: [{number: 80, name: a, protocol: HTTP}]"
+        )
+        + _own("EgressPolicy", "host: h$n.test, serviceAccounts: [v$v]")
+    ),
     "tcp-route": _sidecar(
         _WORKLOAD.replace("name: http", "name: tcp").replace("port: 80", "port: 5432")
         + _resource(

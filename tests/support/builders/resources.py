@@ -19,7 +19,7 @@ _KINDS = {
     "config.istio.io/v1alpha2": (
         "adapter checknothing denier handler instance metric QuotaSpec QuotaSpecBinding redisquota rule stdio template"
     ),
-    "meshd.dev/v1": "AccessList Password Adapter HeaderPolicy Quota RateLimit Rollout WorkloadIdentity",
+    "meshd.dev/v1": "AccessList Password Adapter EgressPolicy HeaderPolicy Quota RateLimit Rollout WorkloadIdentity",
 }
 
 

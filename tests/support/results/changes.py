@@ -14,6 +14,8 @@ spec:
   endpoints: [{address: 127.0.0.1}]
 """
 PUBLISH = ("publish", "shop", "http://shop.test:8080", "--no-wait")
+ADD_API = ("external", "add", "api.test", "--for", "worker", "--no-wait")
+REMOVE_API = ("external", "remove", "api.test", "--no-wait")
 
 
 def with_service(trial):
@@ -129,6 +131,35 @@ def unpublish_is_lost(trial):
     remote.judge_without_response("unpublish", "shop.test", hint="history")
 
 
+def has_api(remote):
+    return "api.test" in remote.run("external", "list")
+
+
+def adds_api(trial):
+    remote = Remote(trial)
+    remote.judge(*ADD_API, says="created")
+    assert has_api(remote)
+
+
+def api_is_lost(trial):
+    remote = Remote(trial)
+    remote.judge_without_response(*ADD_API, hint="history")
+    assert has_api(remote)
+
+
+def removes_api(trial):
+    remote = Remote(trial)
+    remote.run(*ADD_API)
+    remote.judge(*REMOVE_API, says="deleted")
+    assert not has_api(remote)
+
+
+def api_removal_is_lost(trial):
+    remote = Remote(trial)
+    remote.run(*ADD_API)
+    remote.judge_without_response(*REMOVE_API, hint="history")
+
+
 def with_lost_store(trial):
     remote = Remote(trial, config=SERVICE)
     until(lambda: has_service(remote))
@@ -187,6 +218,12 @@ SCENARIOS = {
     ("unpublish", "yes"): unpublishes,
     ("unpublish", "no"): is_not_sent("unpublish", "shop.test", says="shop.test"),
     ("unpublish", "unknown"): unpublish_is_lost,
+    ("external add", "yes"): adds_api,
+    ("external add", "no"): is_not_sent("external", "add", "api.test", says="--for"),
+    ("external add", "unknown"): api_is_lost,
+    ("external remove", "yes"): removes_api,
+    ("external remove", "no"): is_not_sent(*REMOVE_API, says="api.test"),
+    ("external remove", "unknown"): api_removal_is_lost,
     ("accept-loss", "yes"): accepts_the_loss,
     ("accept-loss", "no"): is_rejected("accept-loss", "files", says="lost"),
     ("accept-loss", "unknown"): acceptance_is_lost,

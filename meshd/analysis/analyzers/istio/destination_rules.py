@@ -18,6 +18,7 @@ from meshd.config.model.codes import Code
 from meshd.config.model.discovery.kubernetes import KnownWorkload, labels_text
 from meshd.config.model.discovery.localities import NODE, ZONE
 from meshd.config.model.discovery.workloads import selects
+from meshd.config.model.gateway_api.annotations import CONFIG_MAP
 from meshd.config.model.hosts import is_wildcard, resolve
 from meshd.config.yaml.document import Document, Path
 
@@ -213,6 +214,7 @@ def _lacks_ca_certificates(tls: ClientTLSSettings | None, *, from_secret: bool) 
         and tls.mode in {ClientTLSmode.SIMPLE, ClientTLSmode.MUTUAL}
         and not tls.caCertificates
         and not (tls.credentialName and from_secret)
+        and not tls.credentialName.startswith(CONFIG_MAP)
     )
 
 

@@ -10,6 +10,7 @@ from typing import Any, Final
 
 import attrs
 
+from meshd.config.extensions.egress_policy import EgressPolicy
 from meshd.config.kinds.fields import UntypedResource, look_up, look_up_list, look_up_map, look_up_port, look_up_text
 from meshd.config.kinds.gateway_api.gateway import BackendTLSPolicy, ListenerSet
 from meshd.config.kinds.gateway_api.gateway import Gateway as KubernetesGateway
@@ -181,6 +182,8 @@ def _describe_rules(document: Document) -> str:
         if resource.action is Action.ALLOW:
             return "its invalid rules allow nothing, so proxies deny every request that no valid rule allows"
         return "its rules apply without their invalid conditions, so they match every request that they might cover"
+    if isinstance(resource, EgressPolicy):
+        return f"it allows no workload to call {resource.host}"
     if isinstance(resource, PeerAuthentication):
         return "proxies require mutual TLS wherever its mode is STRICT or unreadable"
     if isinstance(resource, VirtualService) and REFUSAL_BODY not in repr(resource.http):

@@ -98,7 +98,7 @@ def is_relevant_object(kind: str, value: Mapping[str, Any]) -> bool:
     if is_remote_cluster_secret(kind, str(metadata.get("namespace")), metadata.get("labels")):
         return True
     if kind == "Secret":
-        return not CERTIFICATE_KEYS.isdisjoint(data) or _has_passwords(data) or "entries" in data
+        return not {*CERTIFICATE_KEYS, "entries", "credential"}.isdisjoint(data) or _has_passwords(data)
     name, labels = str(metadata.get("name")), metadata.get("labels") or {}
     return (
         holds_settings(name)
