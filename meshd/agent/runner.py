@@ -275,7 +275,7 @@ class Agent:
         )
 
     def set_open_tunnels(self, hosts: tuple[str, ...] | None) -> None:
-        """Report the tunnels that work at this gateway: see ``Registration.open_tunnels``."""
+        """Report the tunnels that work: see ``Registration.open_tunnels``."""
         self._set_registration(attrs.evolve(self._registration, open_tunnels=hosts))
 
     def set_starting(self, *, is_starting: bool) -> None:

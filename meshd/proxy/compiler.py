@@ -112,6 +112,7 @@ def compile_config(
     telemetry = snapshot.telemetry
     recorded = RecordedVersion(snapshot.version)
     on_demand = None if services is None else OnDemandPeers(services.cluster, services.caller)
+    is_path_failure = None if deps.own_path is None else deps.own_path.has_failed
     return CompiledSnapshot(
         snapshot=snapshot,
         listeners=listeners if services is None else services.with_listeners(listeners),
@@ -119,7 +120,9 @@ def compile_config(
         router=router,
         node_metadata=peers.encode(telemetry.node),
         observers=compile_snapshot_observers(snapshot, router, services, claim, deps, recorded=recorded),
-        tcp_metrics=TcpMetrics(deps.registry, telemetry, snapshot.clusters, snapshot.endpoints, on_demand),
+        tcp_metrics=TcpMetrics(
+            deps.registry, telemetry, snapshot.clusters, snapshot.endpoints, on_demand, is_path_failure=is_path_failure
+        ),
         message_metrics=MessageMetrics(deps.registry, telemetry, snapshot.clusters, on_demand),
         filter_state=claim,
         services=services,
@@ -223,7 +226,8 @@ def compile_snapshot_observers(
         None if services is None else OnDemandPeers(services.cluster),
     )
     observers = (*OBSERVERS, *_route_observers(router, services), *_mixer_observers(snapshot), *deps.observers)
-    return compile_observers(observers, context)
+    compiled = compile_observers(observers, context)
+    return compiled if deps.own_path is None else deps.own_path.divert(compiled)
 
 
 def _record_exchanges(recorder: Recorder, recorded: RecordedVersion, exchanges: Iterator[Exchange], now: float) -> None:

@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     from meshd.net.local.listeners import LocalPorts
     from meshd.policy.limits.leases.ledger import LeaseStore
     from meshd.proxy.downstream.users import OutboundUsers
+    from meshd.proxy.own_path import OwnPath
     from meshd.proxy.upstream.endpoint import Ejection
 
 UNLOADED = "the configuration of a service"
@@ -148,6 +149,8 @@ class EngineDependencies:
     """Counts requests for all proxies together; None: no shared limits."""
     observers: tuple[Observer, ...] = ()
     """Additional observers of finished exchanges, besides ``telemetry/registry.py``."""
+    own_path: OwnPath | None = None
+    """Set in a sidecar with a tunnel."""
     recorder: Recorder = attrs.field(
         default=attrs.Factory(lambda self: Recorder(self.limits.recorded, self.wall_clock), takes_self=True)
     )

@@ -38,6 +38,7 @@ from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.admin.server import Action
 from meshd.proxy.flags import GATEWAY
 from meshd.proxy.upstream.inbound import with_tcp_sources
+from meshd.telemetry.metrics.prometheus import Registry
 
 if TYPE_CHECKING:
     from meshd.app.proxy.tunnels import GatewayTunnels
@@ -116,6 +117,9 @@ class GatewayRole:
     def wrap_network(self, network: Network) -> Network:
         ports = loopback_ports(self.settings, self.reserved.listeners)
         return BothLoopbacks(network, ports) if ports else network
+
+    def create_own_path(self, registry: Registry) -> None:  # noqa: ARG002 - a gateway has no tunnel of its own
+        return None
 
     def create_source(self, parts: ProxyParts) -> SnapshotSource:
         settings = self.settings

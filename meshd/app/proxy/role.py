@@ -15,6 +15,8 @@ from meshd.net.address import Address
 from meshd.proxy.addresses import Bindings
 from meshd.proxy.admin.server import Action
 from meshd.proxy.flags import Limits
+from meshd.proxy.own_path import OwnPath
+from meshd.telemetry.metrics.prometheus import Registry
 
 Job = Callable[[], Awaitable[object]]
 """A background task. It is started again after a bug (``run_job``)."""
@@ -91,6 +93,10 @@ class Role(SnapshotRole, Protocol):
 
     def wrap_network(self, network: Network) -> Network:
         """The network on which the engine opens its connections."""
+        ...
+
+    def create_own_path(self, registry: Registry) -> OwnPath | None:
+        """The tunnel through which its calls go, if it has one."""
         ...
 
     def create_source(self, parts: ProxyParts) -> SnapshotSource:

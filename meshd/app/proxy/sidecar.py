@@ -41,12 +41,14 @@ from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.admin.server import Action
 from meshd.proxy.engine import Engine
 from meshd.proxy.flags import SIDECAR
+from meshd.proxy.own_path import OwnPath
 from meshd.proxy.upstream.inbound import (
     with_original_destinations,
     with_original_sources,
     with_source_address,
     with_tcp_sources,
 )
+from meshd.telemetry.metrics.prometheus import Registry
 
 if TYPE_CHECKING:
     from meshd.app.proxy.auto_upstream import AutoUpstream
@@ -164,6 +166,9 @@ class SidecarRole:
         if self.auto_upstream is not None:
             return self.auto_upstream.wrap_network(network)
         return BothLoopbacks(network, self._loopback_ports) if self._loopback_ports else network
+
+    def create_own_path(self, registry: Registry) -> OwnPath | None:
+        return None if self.tunnels is None else OwnPath.of(self.tunnels.client.is_down, registry)
 
     def create_source(self, parts: ProxyParts) -> SnapshotSource:
         return SidecarSources(self.settings, self.ports, self.application, parts, self.tunnels).choose()

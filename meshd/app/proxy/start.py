@@ -101,6 +101,7 @@ def open_proxy(
             on_ejection=status.diagnostics.set_ejection,
             report_problem=status.diagnostics.set_problem,
             pool=lease_store,
+            own_path=role.create_own_path(registry),
             outbound_users=open_outbound_users(settings, deps.port_access, cleanup),
             **_paths_for_filters(settings, role),
         )

@@ -169,7 +169,7 @@ class Instance:
         self.changes.announce()
 
     def set_open_tunnels(self, hosts: tuple[str, ...] | None) -> None:
-        """The tunnels of a gateway may have changed."""
+        """The working tunnels may have changed."""
         if hosts != self.open_tunnels:
             self.open_tunnels = hosts
             self.changes.announce()

@@ -19,6 +19,7 @@ from meshd.app.settings import ControlAccess, GatewaySettings, ListenAddress, Si
 from meshd.errors import ProblemKind, RuntimeProblem
 from meshd.net.address import Address
 from meshd.net.owners import run_job
+from meshd.protocol.messages.intercepts import is_intercept
 from meshd.protocol.messages.proxy import Registration
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.tunnels.gateway import RETURN_TIME, TunnelServer
@@ -72,7 +73,7 @@ class SidecarTunnels:
 
     async def run(self, parts: ProxyParts) -> None:
         parts.engine.deps.registry.gauge("meshd_tunnels", "Tunnels that work.").labels().follow(
-            lambda: self.client.count
+            lambda: len(self.client.open_tunnels())
         )
         async with trio.open_nursery() as nursery:
             nursery.start_soon(run_job, self.client.run, parts.engine)
@@ -84,7 +85,10 @@ class SidecarTunnels:
         while True:
             changed = self.client.changed
             problem = "; ".join(self.client.problems()) if self._has_snapshot else ""
-            parts.status.instance.tunnel_problem = "" if self.client.count else problem or NOT_OPEN
+            open_tunnels = self.client.open_tunnels()
+            parts.status.instance.tunnel_problem = "" if open_tunnels else problem or NOT_OPEN
+            if not is_intercept(self.client.node):
+                parts.status.instance.set_open_tunnels(open_tunnels)
             report_at = min(report_at, trio.current_time() + REPORT_DELAY) if problem else math.inf
             is_due = not problem or trio.current_time() >= report_at
             if is_due and problem != reported:

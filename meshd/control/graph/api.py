@@ -19,11 +19,13 @@ from meshd.control.graph.activity import ServiceActivity
 from meshd.control.graph.builder import (
     HOUR,
     MINUTE,
+    REPORT_DELAY,
     REQUESTS,
     CallReports,
     ReportedGraphEdge,
     Window,
     build_graph_edges,
+    report_interval,
     service_of,
 )
 from meshd.control.graph.calls import RecordedCallsApi
@@ -41,9 +43,9 @@ from meshd.control.graph.figures import (
 from meshd.control.graph.routes import RouteTable, route_table, undelivered_requests
 from meshd.control.peers.messages import GraphReport
 from meshd.control.registry.proxies import Nodes
-from meshd.control.registry.status import workload_of
+from meshd.control.registry.status import Node, workload_of
 from meshd.errors import ConfigError
-from meshd.protocol.messages.graph import Signals
+from meshd.protocol.messages.graph import SERVER, WITHOUT_RESPONSE, Signals, TrafficRow
 from meshd.protocol.messages.operator import GraphEdge, GraphNode, GraphResponse
 from meshd.protocol.messages.proxy import read, write
 from meshd.text import format_count
@@ -117,6 +119,15 @@ def _matches(name: str, nodes: Collection[GraphNode]) -> list[str]:
     return sorted(by_host or set(map(service_of, named)))
 
 
+def _without_unanswered_calls(signals: Signals) -> Signals:
+    """The caller's own network may have failed these. The services report the calls that have reached them."""
+
+    def is_unanswered(row: TrafficRow) -> bool:
+        return row.way != SERVER and any(reason in WITHOUT_RESPONSE for reason, _ in row.reasons)
+
+    return attrs.evolve(signals, seen=tuple(row for row in signals.seen if not is_unanswered(row)), outcomes=())
+
+
 async def _checkpoint(number: int) -> None:
     if number % EDGES_PER_CHECKPOINT == 0:
         await trio.lowlevel.checkpoint()
@@ -155,6 +166,8 @@ class ServiceGraphApi:
         """``POST /v1/signals``."""
         node = self._proxy_api.node_of(request, left=True)
         reporter, signals, now = workload_of(node), read(Signals, request.body), self._wall_clock()
+        if self._was_cut_off(node, signals.seconds, now):
+            signals = _without_unanswered_calls(signals)
         self._reports.add(node.key, reporter, signals, now)
         if self._relay is not None:
             self._relay(GraphReport(node.key.spiffe_id, node.key.name, reporter, signals, now))
@@ -163,6 +176,12 @@ class ServiceGraphApi:
             self._warned_at = now
             log.warning("the service graph is full, so it omits some calls", extra={"left_out": left_out})
         return Response(204, headers=())
+
+    def _was_cut_off(self, node: Node, seconds: float, now: float) -> bool:
+        """Whether a proxy on another machine has missed its last reports, although this control plane was running."""
+        nodes = self._nodes
+        is_late = seconds > 2 * report_interval(len(nodes)) + REPORT_DELAY
+        return is_late and not node.is_local and now - seconds > nodes.started and not nodes.has_just_resumed()
 
     async def show(self, query: str) -> Response:
         """``GET /v1/graph`` and ``GET /debug/graph``.

@@ -48,7 +48,9 @@ def unreachable_reason(node: Node, failures: Mapping[str, Sequence[FailedConnect
     since = max(node.connected_since + SETTLING_TIME, served_at + QUIET_TIME)
     for address in (address_text(*each.place) for each in node.workload.by_port()):
         for failure in failures.get(address, ()):
+            # A caller that was not connected itself may have lost its own network.
+            is_recent = failure.at > max(since, failure.caller.connected_since)
             # Within one machine, a failure has other causes, such as a closed port of a container.
-            if failure.at > since and failure.caller.source_host != node.source_host:
+            if is_recent and failure.caller.source_host != node.source_host:
                 return f"no caller can connect to {address} (from {failure.caller.full_name}: {failure.cause})"
     return ""

@@ -50,6 +50,8 @@ HELD = "held"
 """The same as ``CLIENT``, but the reporter's proxy injected a delay, which the other side cannot see."""
 NOT_SENT: Final = frozenset(("UH", "UF", "UO", "NR", "NC", "RL", "RLSE", "UAEX", "FI", "OM", "DF"))
 """The response flags of requests that the caller's proxy did not send."""
+WITHOUT_RESPONSE: Final = frozenset(("UH", "UF", "UO", "UT", "UR", "UC", "DC", "SI", "DF"))
+"""The response flags that a call can get from an outage of the caller's own network."""
 BLOCKED_PREFIX: Final = "blocked: "
 NO_ROUTE_PREFIX: Final = "no route: "
 """These stand before the host of calls that the reporter had no way to send."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
@@ -12,6 +13,7 @@ from meshd.errors import ConnectionLost, MeshdError, ProtocolError
 from meshd.net.abc import Connection
 from meshd.net.sniffing import ClientHello, inspect
 from meshd.protocol.snapshot.names import MESH_ALPN
+from meshd.proxy.own_path import NOTICE_TIME
 from meshd.proxy.tunnels.wire import DEAD_AFTER, MAX_LINE_SIZE, REDIAL_AFTER, Message, Signal, decode_message
 
 CONNECTION_ERRORS: Final = (MeshdError, OSError, trio.ClosedResourceError, trio.BrokenResourceError)
@@ -28,12 +30,17 @@ class Link:
         self.connection = connection
         self._last_heard = trio.current_time()
         self._silence = trio.CancelScope(deadline=self._last_heard + DEAD_AFTER)
+        self._recovered_at = -math.inf
         self._unsent = bytearray()
         self._has_unsent = trio.Event()
 
     def is_silent(self, seconds: float = REDIAL_AFTER) -> bool:
         """Whether nothing has arrived for this time."""
         return trio.current_time() >= self._last_heard + seconds
+
+    def is_interrupted(self) -> bool:
+        """Whether a ping is overdue, or was a moment ago."""
+        return self.is_silent(NOTICE_TIME) or trio.current_time() < self._recovered_at + NOTICE_TIME
 
     def expect_recovery(self) -> None:
         """A new link shows that an outage has ended. This one must still show that the old connections work.
@@ -66,6 +73,8 @@ class Link:
         with self._silence:
             try:
                 while signals := await self.connection.receive():
+                    if self.is_silent(NOTICE_TIME):
+                        self._recovered_at = trio.current_time()
                     self._last_heard = trio.current_time()
                     self._silence.deadline = self._last_heard + DEAD_AFTER
                     on_signals(signals)

@@ -24,6 +24,7 @@ from meshd.protocol.snapshot.names import VIRTUAL_INBOUND
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.tunnels import TunnelGateway
 from meshd.proxy.engine import Engine
+from meshd.proxy.own_path import NOTICE_TIME
 from meshd.proxy.tunnels.link import (
     CONNECTION_ERRORS,
     Link,
@@ -176,6 +177,8 @@ class TunnelClient:
         self.control_host = ""
         """The host of gateways that name none."""
         self.is_leaving = False
+        self._failed_at = -math.inf
+        """When a link, or the connection for a call, has last failed."""
 
     # The configuration and the state.
 
@@ -185,10 +188,17 @@ class TunnelClient:
         self._gateways = {Address(each.host, each.port): each for each in gateways}
         self._announce()
 
-    @property
-    def count(self) -> int:
-        """The number of tunnels that work."""
-        return sum(each.current() is not None for each in self._tunnels.values())
+    def open_tunnels(self) -> tuple[str, ...]:
+        """The gateways to which a tunnel works."""
+        gateways = (each.gateway for each in self._tunnels.values() if each.current() is not None)
+        return tuple(sorted(str(Address(each.host, each.port)) for each in gateways))
+
+    def is_down(self) -> bool:
+        """See ``OwnPath``. One gateway that stays away does not count, because calls then use the others."""
+        if not self.open_tunnels() or trio.current_time() < self._failed_at + NOTICE_TIME:
+            return True
+        sessions = (session for tunnel in self._tunnels.values() for session in tunnel.sessions)
+        return any(each.link.is_interrupted() for each in sessions)
 
     def problems(self) -> list[str]:
         """One for each gateway to which there is no tunnel."""
@@ -232,6 +242,9 @@ class TunnelClient:
             session.opening.add(scope)
             try:
                 connection = await session.open(Purpose.CALL)
+            except ConnectionLost:
+                self._failed_at = trio.current_time()
+                raise
             finally:
                 session.opening.remove(scope)
             session.track(connection)
@@ -334,6 +347,7 @@ class TunnelClient:
                 tunnel.calls_wait_until = -math.inf if session.link.is_silent() else trio.current_time() + CALL_WAIT
             # A gateway that stops ends its connections itself, after their last data.
             if not (session.is_handed_over or (session.is_gateway_leaving and not session.link.is_silent())):
+                self._failed_at = trio.current_time()
                 for connection in session.connections:
                     connection.abort(ConnectionLost(f"the tunnel has failed: {reason}"))
         finally:

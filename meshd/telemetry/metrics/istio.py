@@ -389,8 +389,11 @@ class TcpMetrics:
         clusters: Iterable[Cluster],
         endpoints: Iterable[EndpointGroup] = (),
         packed: OnDemandPeers | None = None,
+        *,
+        is_path_failure: Callable[[Exchange], bool] | None = None,
     ) -> None:
-        """``endpoints`` are used to identify callers."""
+        """``endpoints`` are used to identify callers. ``is_path_failure``: see ``proxy/own_path.py``."""
+        self._is_path_failure = is_path_failure
         self._counters = _LiveCounters(tcp_families, registry, telemetry, clusters, packed)
         self._callers = Callers(endpoints, packed)
         shown = registry if telemetry.metrics else Registry()
@@ -448,7 +451,8 @@ class TcpMetrics:
 
         Otherwise the metrics would not show these attempts.
         """
-        self._count_new(exchange).standard.closed.inc()
+        if self._is_path_failure is None or not self._is_path_failure(exchange):
+            self._count_new(exchange).standard.closed.inc()
 
 
 class MessageMetrics:

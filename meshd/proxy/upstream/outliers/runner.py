@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
+from functools import partial
 from math import ceil
 
 import trio
@@ -15,6 +16,7 @@ import trio
 from meshd.net.timers import Timer
 from meshd.protocol.snapshot.cluster import OutlierDetection
 from meshd.proxy.dependencies import EngineDependencies
+from meshd.proxy.own_path import NOTICE_TIME, OwnPath
 from meshd.proxy.upstream.endpoint import ConsecutiveErrors, Host
 from meshd.proxy.upstream.hosts import Members
 from meshd.proxy.upstream.outliers.rules import Detector, Record
@@ -99,6 +101,21 @@ class Outliers:
 
     def _on_errors(self, record: Record, errors: ConsecutiveErrors) -> None:
         """A host has enough consecutive errors."""
+        if record.timeouts and self._own_path(record) is not None:
+            # Short timeouts pass before the sidecar notices that its tunnel is down.
+            self._deps.timers.after(NOTICE_TIME, partial(self._try_ejection, record, errors))
+        else:
+            self._try_ejection(record, errors)
+
+    def _own_path(self, record: Record) -> OwnPath | None:
+        """Set if this sidecar reaches the host through its own tunnel."""
+        host = self._hosts.get(record)
+        return None if host is None or host.endpoint.via is None else self._deps.own_path
+
+    def _try_ejection(self, record: Record, errors: ConsecutiveErrors) -> None:
+        if (path := self._own_path(record)) is not None and path.is_down():
+            record.reset()
+            return
         ejected = self._detector.eject(record, errors)
         if ejected is None:
             return
