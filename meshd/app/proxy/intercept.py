@@ -139,7 +139,7 @@ class InterceptRole(SidecarRole):
         if not status.accepts_traffic.is_set():
             log_tunnel_problem(problem)
             return
-        has_ended = not self.tunnels.client.count
+        has_ended = not self.tunnels.client.open_tunnels()
         if has_ended == self._has_ended or self.tunnels.client.is_leaving:
             return
         self._has_ended = has_ended

@@ -36,6 +36,7 @@ from meshd.incremental.dataflow import Fields, Updatable
 from meshd.incremental.persistent import changed_keys
 from meshd.protocol.snapshot import names
 from meshd.protocol.snapshot.cluster import Endpoint, EndpointGroup, Peer
+from meshd.protocol.snapshot.instances import is_machine_local
 
 WEIGHT_PER_PERCENT: Final = 100
 """The weight that the endpoints of a version share for each percent of its traffic."""
@@ -104,6 +105,8 @@ class Caller:
     passthrough: tuple[str, ...] = ()
     """The clusters whose client chooses the address. They need all endpoints in spite of a Rollout."""
     tunnel: TunnelAccess | None = None
+    relay_machine: str | None = None
+    """The ``ProxyAttributes.machine`` of a gateway that relays the bytes of other machines."""
 
 
 def compile_endpoints(
@@ -132,7 +135,7 @@ def compile_endpoints(
         endpoints = [
             (backend, _endpoint(service, backend, policies, caller.trust_domain))
             for backend in listed
-            if not _is_unresolved(service, backend) and (not caller.node or backend.node == caller.node)
+            if not _is_unresolved(service, backend) and _may_call(caller, backend)
         ]
         # Endpoints outside of the mesh are reachable from all networks.
         is_in_mesh = service.source is Source.WORKLOADS and not service.external
@@ -167,6 +170,15 @@ def compile_endpoints(
             groups.append(EndpointGroup(name, (*ordered, *(each for _, each in unready if each.unready))))
             usage.add(name, groups[-1], len(ordered))
     return tuple(groups)
+
+
+def _may_call(caller: Caller, backend: Backend) -> bool:
+    if caller.node and backend.node != caller.node:
+        return False
+    if caller.relay_machine is None or not is_machine_local(backend.host):
+        return True
+    # Such an address of another machine would open the gateway's own machine to its callers.
+    return bool(backend.machine) and backend.machine == caller.relay_machine
 
 
 def _preferred(endpoints: list[tuple[Backend, Endpoint]]) -> list[tuple[Backend, Endpoint]]:

@@ -143,8 +143,9 @@ def _passthrough_clusters(view: ProxyView, services: Iterable[Service]) -> Extra
         clusters += [attrs.evolve(cluster, name=renamed[cluster.name], tls=None, http2=False) for cluster in named]
         for group in view.endpoints(service, is_entry=True):
             if group.cluster in renamed:
-                with_mtls = tuple(each for each in group.endpoints if each.mtls)
-                groups.append(EndpointGroup(renamed[group.cluster], with_mtls))
+                # Envoy cannot refuse a name that resolves to a loopback or link-local address.
+                relayed = (each for each in group.endpoints if each.mtls and (is_ip(each.host) or not view.scope.envoy))
+                groups.append(EndpointGroup(renamed[group.cluster], tuple(relayed)))
     return ExtraClusters(tuple(clusters), tuple(groups))
 
 

@@ -652,6 +652,8 @@ class ProxyView:
         node = self.viewer.labels.get(NODE, "") if service.same_node else ""
         knows_unready = knows_unready_endpoints(self.scope)
         caller = Caller(self.scope.trust_domain, self.localities(service), network_access, node, knows_unready)
+        if is_entry:
+            caller = attrs.evolve(caller, relay_machine=self.scope.machine)
         if self._tunnel_access is not None:
             caller = attrs.evolve(caller, tunnel=self._tunnel_access)
         if service.split is not None or network_access is not None:

@@ -73,6 +73,8 @@ class ProxyAttributes:
     """Whether it has ``--upstream``, and so forwards the connections to its own port to the application."""
     tunnel: bool = False
     """Whether it is a sidecar with a tunnel, or a gateway that takes tunnels."""
+    machine: str | None = None
+    """Of a registered gateway: the machine whose loopback and link-local addresses it may relay to; "" for none."""
     intercept: bool = False
     """Whether it is the sidecar of a ``meshd intercept``. Its ``labels`` and ``group`` are then those of an instance."""
 

@@ -26,6 +26,7 @@ from meshd.control.peers.messages import EXCHANGE_PATH, ExchangeRequest, Exchang
 from meshd.control.peers.table import LOSS_TIMEOUT, Peer, Peers
 from meshd.control.registry.proxies import Nodes
 from meshd.control.registry.status import Node, NodeKey, absence_reason, scope_of
+from meshd.control.sources.sidecars.workloads import THIS_MACHINE
 from meshd.errors import MeshdError
 from meshd.net.abc import Work
 from meshd.net.owners import run_job
@@ -254,7 +255,9 @@ def _identity(peer: Peer) -> tuple[str, str]:
 
 def _node_of(proxy: PeerProxy, now: float) -> Node:
     scope = attrs.evolve(scope_of(proxy.workload, SpiffeId.parse(proxy.spiffe_id).trust_domain), labels=proxy.labels)
-    node = Node(NodeKey(proxy.spiffe_id, proxy.workload.node), proxy.workload, scope, math.inf)
+    # The machine of the other control plane is not this one.
+    workload = attrs.evolve(proxy.workload, machine="") if proxy.workload.machine == THIS_MACHINE else proxy.workload
+    node = Node(NodeKey(proxy.spiffe_id, workload.node), workload, scope, math.inf)
     node.counts_calls, node.ejections, node.reported_at = proxy.counts_calls, proxy.ejections, now
     node.start_deadline = math.inf if proxy.is_starting else -math.inf
     return node

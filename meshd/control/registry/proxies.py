@@ -190,20 +190,23 @@ class Nodes:
 
     def tunnels(self) -> TunnelIndex:
         """The tunnels that are open now, also at the gateways of other control planes."""
-        return TunnelIndex(node.workload for node in chain(self._nodes.values(), self._only_remote()))
+        return TunnelIndex(chain((node.workload for node in self._nodes.values()), self._absent_workloads()))
 
     @property
     def endpoints(self) -> tuple[Workload, ...]:
         """The workloads for callers: the registered ones, those of other control planes, and the silent ones."""
-        silent = self.silent.endpoints
-        others = (node.workload for node in self._only_remote() if node.key not in silent)
-        remote = (
+        absent = (
             each
-            for each in others
+            for each in self._absent_workloads()
             if each.affects_endpoints or each.registration.kind == "gateway" or each.registration.tunnel
         )
-        absent = (*remote, *map(self._with_home, silent.values()))
         return (*self.workloads, *map(self.tunnels().with_route, absent))
+
+    def _absent_workloads(self) -> Iterator[Workload]:
+        """The workloads of other control planes, and the silent ones."""
+        silent = self.silent.endpoints
+        yield from (node.workload for node in self._only_remote() if node.key not in silent)
+        yield from map(self._with_home, silent.values())
 
     @property
     def local_and_remote(self) -> tuple[Node, ...]:
@@ -729,6 +732,7 @@ class SavedNode:
     """It may lack the changes after this time; 0 if it was connected and had all."""
     is_remote: bool = attrs.field(default=False, metadata={"key": "is_remote?"})
     """Whether it has connected from another machine."""
+    machine: str = attrs.field(default="", metadata={"key": "machine?"})
 
 
 @attrs.frozen(eq=False)
@@ -749,7 +753,9 @@ class NodeFile:
         self._nodes.is_from_backup = self._path.with_name(RESTORED_MARK).exists()
         self._nodes.expect_returns()
         for each in saved:
-            workload = Workload(each.namespace, each.service_account, each.name, each.registration, each.home)
+            workload = Workload(
+                each.namespace, each.service_account, each.name, each.registration, each.home, machine=each.machine
+            )
             node = self._nodes.restore(NodeKey(each.spiffe_id, each.name), workload, each.trust_domain)
             node.missed_since, node.is_local = each.current_until or math.inf, not each.is_remote
         return len(saved)
@@ -794,6 +800,7 @@ def _to_saved_node(node: Node, nodes: Nodes) -> SavedNode:
         workload.home,
         float(nodes.current_until(node)) if node.key in nodes.lagging else 0.0,
         is_remote=not node.is_local,
+        machine=workload.machine,
     )
 
 
@@ -810,7 +817,7 @@ class ProxySource:
         gateways = []
         for workload in workloads:
             registration = workload.registration
-            if registration.kind == "gateway":
+            if registration.kind == "gateway" and not workload.silent:
                 process = f"{workload.namespace} {workload.node} {registration.process}"
                 labels = dict(workload.labels)
                 gateways.append(RegisteredGateway(workload.namespace, labels, registration.routes_instances, process))

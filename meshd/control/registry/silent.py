@@ -58,6 +58,8 @@ class SilentProxy:
     """Where it has accepted calls, if that was on the control plane's machine."""
     is_remote: bool = False
     """Whether it has connected from another machine."""
+    tunnel_end: tuple[Workload, ...] = ()
+    """Its last registration, if it is no endpoint, but has or takes tunnels. They work without a control plane."""
 
     @property
     def scope(self) -> ProxyAttributes | None:
@@ -101,8 +103,8 @@ class SilentNodes:
 
     @property
     def endpoints(self) -> dict[NodeKey, Workload]:
-        """The last registrations of the silent sidecars that callers could reach, the longest silent first."""
-        return {key: last for key, each in self._silent.items() for last in each.endpoint}
+        """The last registrations of the silent proxies that may still carry calls, the longest silent first."""
+        return {key: last for key, each in self._silent.items() for last in each.endpoint or each.tunnel_end}
 
     @property
     def injected(self) -> dict[NodeKey, Workload]:
@@ -142,13 +144,15 @@ class SilentNodes:
             return
         # Use the version that it ran last. No configuration is compiled for it any more.
         last = status_row(node, node.status.applied if node.status is not None else "")
+        workload = attrs.evolve(node.workload, silent=True)
+        is_tunnel_end = workload.takes_tunnels or (workload.registration.tunnel and not workload.serves)
         self._silent.pop(node.key, None)
         self._silent[node.key] = SilentProxy(
             node.key.spiffe_id,
             since,
             attrs.evolve(last, published="", healthy=False),
             workload_of(node),
-            (attrs.evolve(node.workload, silent=True),) if node.workload.serves else (),
+            (workload,) if workload.serves else (),
             (node.workload,) if is_injected(node.workload) else (),
             self._wall_clock(),
             tuple(proxy_targets((node,))),
@@ -156,6 +160,7 @@ class SilentNodes:
             min(since, node.current_until(trio.current_time(), self._wall_clock())),
             (node.local_place,) if node.local_place else (),
             is_remote=not node.is_local,
+            tunnel_end=(workload,) if is_tunnel_end else (),
         )
         self._prune()
         self._notify()

@@ -15,7 +15,7 @@ from meshd.config.model.proxy import ProxyAttributes, peer_of
 from meshd.control.health.outages import OUTAGES
 from meshd.control.registry.pods import PodLabels
 from meshd.control.sources.sidecars.tunnels import TunnelIndex
-from meshd.control.sources.sidecars.workloads import Workload
+from meshd.control.sources.sidecars.workloads import THIS_MACHINE, Workload
 from meshd.errors import ProblemKind
 from meshd.grouping import grouped
 from meshd.net.address import is_loopback
@@ -259,8 +259,16 @@ def scope_of(workload: Workload, trust_domain: str, pod: PodLabels | None = None
         protocols=tuple((number, protocol) for number, protocol in ports if protocol),
         listen_ports=tuple((each.port, each.real_port) for each in moved_ports),
         tunnel=workload.takes_tunnels if registration.kind == "gateway" else registration.tunnel,
+        machine=_relay_machine(workload),
         intercept=workload.is_intercept,
     )
+
+
+def _relay_machine(workload: Workload) -> str | None:
+    if workload.registration.kind != "gateway":
+        return None
+    # Replicas on several machines must keep one scope, unless each has an address of its own anyway.
+    return workload.machine if workload.machine == THIS_MACHINE or workload.takes_tunnels else ""
 
 
 def status_row(node: Node, version: str, tunnels: TunnelIndex | None = None) -> NodeStatus:

@@ -7,7 +7,6 @@ Source: Prometheus' "Writing HTTP Service Discovery".
 
 from __future__ import annotations
 
-import ipaddress
 import json
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
@@ -21,6 +20,7 @@ from meshd.errors import ConfigError
 from meshd.net.address import Address, is_ip_literal, is_loopback, is_private_address, is_wildcard_host
 from meshd.protocol.messages.admin import CONTROL_JOB, METRICS, RELAY
 from meshd.protocol.messages.proxy import CONTROL_NAMESPACE, Registration
+from meshd.protocol.snapshot.instances import is_machine_local
 
 RELAYED = ":0"
 """The address of a proxy whose metrics the control plane relays. It is stored in the shared state."""
@@ -81,12 +81,7 @@ def locate_metrics(registration: Registration, bound: str, caller: str, *, is_pr
 
 def _is_routable(host: str) -> bool:
     """Whether a host is an IP address that means the same on all machines. A name could resolve to any other one."""
-    try:
-        address = ipaddress.ip_address(host)
-    except ValueError:
-        return False
-    address = getattr(address, "ipv4_mapped", None) or address
-    return "%" not in host and not (address.is_loopback or address.is_unspecified or address.is_link_local)
+    return is_ip_literal(host) and not is_machine_local(host)
 
 
 def proxy_targets(nodes: Iterable[Node]) -> Iterator[Target]:

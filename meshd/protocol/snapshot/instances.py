@@ -7,6 +7,7 @@ name is not encrypted, so it does not contain the address itself. The gateway lo
 from __future__ import annotations
 
 import hashlib
+import ipaddress
 import re
 from typing import Final, NamedTuple
 
@@ -48,6 +49,16 @@ def parse_instance_name(server_name: str) -> InstanceName | None:
     if match is None:
         return None
     return InstanceName(match[1], match[2], match[3] + match[4])
+
+
+def is_machine_local(host: str) -> bool:
+    """Whether an IP address leads to another server on each machine: a loopback, unspecified or link-local one."""
+    try:
+        address = ipaddress.ip_address(host)
+    except ValueError:
+        return False
+    address = getattr(address, "ipv4_mapped", None) or address
+    return "%" in host or address.is_loopback or address.is_unspecified or address.is_link_local
 
 
 def local_server_name(server_name: str) -> str:

@@ -80,6 +80,8 @@ MARK_NAME: Final = "meshd-intercept-key"
 """The name of an intercept's mark in ``baggage``, in a link and in a cookie. Its ending makes all releases mask its value."""
 CLEAR_VALUE: Final = "off"
 """A link with this in the place of the mark removes the cookie."""
+PROOF_ALPN: Final = "meshd-proof"
+"""Added to the offer of a gateway that only wants to see the server's certificate. No server selects it."""
 INTERCEPT_SERIAL_TAG: Final = b"meshdI"
 """The first bytes in the serial number of an intercept's certificate. With fewer, a random number could have them."""
 _SERIAL_END: Final = 40

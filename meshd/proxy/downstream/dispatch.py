@@ -54,6 +54,7 @@ from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.names import (
     H2_OFFER,
     HTTP1_OFFER,
+    PROOF_ALPN,
     REMOTE_ALPN,
     REUSE_ALPN,
     VIRTUAL_INBOUND,
@@ -659,6 +660,8 @@ async def _handshake(
         fault = None
     finally:
         timer.cancel()
+    if fault is TlsFault.CLOSED and PROOF_ALPN in sniffed.application_protocols:
+        return None
     refusal = handshake_reason(reason, fault, chain.chain, matched.port, first_bytes)
     if refusal.is_strict_mtls:
         context.refused_callers.add(connection.peer.host, matched.port)

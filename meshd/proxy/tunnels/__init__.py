@@ -6,6 +6,7 @@ its own, which the sidecar opens with a ticket. So the kernel does the flow cont
 * ``wire.py`` has the messages and the tickets, and ``link.py`` sends them.
 * ``gateway.py`` and ``sidecar.py`` are the two ends. ``relay.py`` forwards the bytes in the gateway.
 * ``replicas.py`` is for gateways behind one load balancer.
+* ``proof.py`` checks the address of a sidecar before the gateway relays a call to it.
 
 Callers name an instance as they do at an east-west gateway (``proxy/upstream/``). Only proxies with ``--tunnel`` or
 ``--tunnels`` import this package, through ``app/proxy/tunnels.py``. ``docs/reference/tunnels.md`` describes the protocol.

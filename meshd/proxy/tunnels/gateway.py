@@ -18,7 +18,6 @@ from meshd.certs.x509.parser import read_certificate
 from meshd.errors import ConnectionLost, MeshdError, UpstreamError
 from meshd.net.abc import Connection, Listener, Network
 from meshd.net.address import Address, client_address_key
-from meshd.net.happy_eyeballs import connect_first
 from meshd.net.owners import Contained, Owner, accept_next, run_job, run_owned
 from meshd.net.shares import Slots
 from meshd.net.sniffing import ClientHello
@@ -37,6 +36,7 @@ from meshd.proxy.tunnels.link import (
     receive_exactly,
     receive_message,
 )
+from meshd.proxy.tunnels.proof import AddressProofs
 from meshd.proxy.tunnels.relay import Relay
 from meshd.proxy.tunnels.replicas import Replicas, wait_caller
 from meshd.proxy.tunnels.wire import (
@@ -215,6 +215,7 @@ class TunnelServer:
         self._network = network
         self._engine = engine
         self._deps = deps = engine.deps
+        self._proofs = AddressProofs(network, deps.tls)
         self._permits: dict[tuple[str, str], TunnelPermit] = {}
         """By identity and node."""
         self._endpoints: dict[str, tuple[TunnelPermit, int]] = {}
@@ -535,12 +536,14 @@ class TunnelServer:
             text = f"{permit.node} has called {name.instance} of {name.service_name}, which is no sidecar of the mesh"
             raise _Refused(Reason.DESTINATION, text)
         _check_namespace(permit, host.endpoint.identity)
-        if host.endpoint.via is not None:
-            addresses = [Address(*each) for each in host.endpoint.via.gateways]
-        else:
-            addresses = [host.address] if host.dial is None else list(host.dial())
+        assert self._tls is not None
         with _timeout(DEAD_AFTER, Reason.DESTINATION):
-            return await connect_first(self._network, addresses)
+            try:
+                await self._proofs.require(host.endpoint, name.service_name, self._tls.trust_domains)
+            except MeshdError as error:
+                text = f"{permit.node} has called {host.address}, where no sidecar has proved its identity: {error}"
+                raise _Refused(Reason.DESTINATION, text) from error
+            return await self._network.connect(host.address)
 
     @contextmanager
     def _slot(

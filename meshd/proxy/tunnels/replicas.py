@@ -17,6 +17,7 @@ from meshd.errors import ConnectionLost
 from meshd.net.abc import Connection
 from meshd.net.address import Address
 from meshd.net.clients.liveness import run_first
+from meshd.protocol.snapshot.instances import is_machine_local
 from meshd.protocol.snapshot.tunnels import TunnelGateway
 from meshd.proxy.tunnels.wire import gateway_tag
 
@@ -41,9 +42,12 @@ class Replicas:
             for tag, (address, end) in self._addresses.items()
             if end > now
         }
+        # Once a second machine has joined, the control plane gives its own machine's gateways another address.
+        is_one_machine = all(is_machine_local(each.host) for each in gateways)
         for gateway in gateways:
             tag = gateway_tag(gateway.node)
-            if tag != self.own_tag and Address(gateway.public_host, gateway.public_port) == self._public_address:
+            is_replica = Address(gateway.public_host, gateway.public_port) == self._public_address
+            if tag != self.own_tag and is_replica and (is_one_machine or not is_machine_local(gateway.host)):
                 self._addresses[tag] = (Address(gateway.host, gateway.port), math.inf)
 
     @property

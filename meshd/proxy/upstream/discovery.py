@@ -38,6 +38,7 @@ from meshd.net.backoff import Backoff
 from meshd.net.happy_eyeballs import interleave_families
 from meshd.net.owners import run_job, run_job_in
 from meshd.protocol.snapshot.cluster import Cluster, Endpoint
+from meshd.protocol.snapshot.instances import MESH_NAME_PREFIX, is_machine_local
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.matching import host_of
 from meshd.protocol.snapshot.names import TCP_OFFER
@@ -197,6 +198,9 @@ class DnsUpstream(Upstream):
         except ConnectionLost as error:
             self._failed(name, f"{name} cannot be resolved: {error}")
             return False
+        if self.cluster.name.startswith(MESH_NAME_PREFIX):
+            # An east-west gateway relays the bytes of anybody, and the owner of a name chooses its addresses.
+            addresses = tuple(each for each in addresses if not is_machine_local(each))
         if not addresses:
             if not self.cluster.logical_dns:
                 self._addresses.pop(name, None)

@@ -11,7 +11,9 @@ from meshd.app.control.tunnels import check_tunnels
 from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.model.discovery.tunnels import TUNNEL_ROUTE
+from meshd.config.model.discovery.workloads import MACHINE
 from meshd.config.model.mesh import Mesh
+from meshd.config.model.proxy import SERVICE_LABEL
 from meshd.control.graph.builder import CallReports
 from meshd.control.instances.instance import State
 from meshd.control.registry import proxies
@@ -19,7 +21,7 @@ from meshd.control.registry.proxies import NodeFile, TooManyNodes
 from meshd.control.registry.status import MAX_OVERLAP_TIME, NodeKey
 from meshd.control.sources.sidecars import workloads
 from meshd.control.sources.sidecars.tunnels import CLOSED, NO_GATEWAY, tunnel_documents
-from meshd.control.sources.sidecars.workloads import Workload
+from meshd.control.sources.sidecars.workloads import THIS_MACHINE, Workload
 from meshd.protocol.messages.docker import TUNNEL_MACHINE
 from meshd.protocol.messages.proxy import ContainerPort, Registration
 from meshd.protocol.snapshot.cluster import RemoteNetwork
@@ -87,6 +89,102 @@ async def test_a_hot_restart_keeps_the_tunnels_and_renews_the_connections(nodes)
     gateway(nodes, open_tunnels=None, process="next")
     [after] = endpoints(snapshot(nodes, db(nodes)), REVIEWS)
     assert after.members != before.members
+
+
+def silence(nodes, node):
+    nodes._drop(node.key)
+    nodes.silent.note(node, trio.current_time())
+
+
+async def test_the_sidecar_reports_its_tunnel_to_a_silent_gateway(nodes):
+    home, caller = register(nodes, open_tunnels=("10.0.0.1:15009",), **AT_HOME), db(nodes)
+    edge = gateway(nodes, home)
+    before = [snapshot(nodes, each) for each in (home, caller)]
+    silence(nodes, edge)
+    assert [snapshot(nodes, each) for each in (home, caller)] == before
+    home = register(nodes, **AT_HOME)
+    assert not endpoints(snapshot(nodes, caller), REVIEWS)
+    assert nodes.tunnels().with_route(home.workload).registration.problem == CLOSED
+    assert snapshot(nodes, home).tunnels == before[0].tunnels
+
+
+@pytest.mark.parametrize(
+    ("open_tunnels", "hosts"), [((), {"10.0.0.2"}), (("10.0.0.1:15009",), {"10.0.0.1", "10.0.0.2"})]
+)
+async def test_another_gateway_replaces_a_silent_one_that_nobody_uses(nodes, open_tunnels, hosts):
+    home = register(nodes, open_tunnels=open_tunnels, **AT_HOME)
+    silence(nodes, gateway(nodes, home))
+    gateway(nodes, home, address="10.0.0.2")
+    assert {each.host for each in snapshot(nodes, home).tunnels.gateways} == hosts
+
+
+async def test_a_silent_sidecar_that_only_calls_keeps_its_permit(nodes):
+    home, edge = register(nodes, service="", inbound_port=0, **AT_HOME), gateway(nodes)
+    before = snapshot(nodes, edge).tunnels
+    silence(nodes, home)
+    assert snapshot(nodes, edge).tunnels == before
+    nodes.remove(home.key)
+    assert not snapshot(nodes, edge).tunnels.permits
+
+
+MACHINE_LOCAL = ["127.0.0.1", "127.8.9.1", "::1", "0.0.0.0", "::", "::ffff:127.0.0.1", "::ffff:7f00:1", "169.254.7.7", "fe80::7"]  # fmt: skip
+EAST_WEST = resource(
+    "Gateway",
+    "east-west",
+    "{selector: {istio: eastwest}, servers: [{port: {number: 15443, name: tls, protocol: TLS}, hosts: ['*'],"
+    " tls: {mode: AUTO_PASSTHROUGH}}]}",
+    namespace="istio-system",
+)
+
+
+def relay(nodes, kind, machine, **fields):
+    fields |= (
+        {"address": "10.0.0.1", "tunnel_port": 15009} if kind == "tunnels" else {"labels": (("istio", "eastwest"),)}
+    )
+    edge = Workload("istio-system", "edge", "edge", Registration("gateway", **fields), machine=machine)
+    return nodes.register(NodeKey(f"spiffe://{DOMAIN}/ns/istio-system/sa/edge", "edge"), edge, DOMAIN, 7.0)
+
+
+def relayed_hosts(nodes, edge, text=""):
+    groups = (
+        each for each in snapshot(nodes, edge, EAST_WEST + text).endpoints if each.cluster.startswith("outbound_.")
+    )
+    return {each.host for group in groups for each in group.endpoints}
+
+
+@pytest.mark.parametrize("kind", ["tunnels", "east-west"])
+@pytest.mark.parametrize(
+    ("own", "other"), [(THIS_MACHINE, THIS_MACHINE), (THIS_MACHINE, "192.0.2.1"), ("192.0.2.1", THIS_MACHINE), ("", "")]
+)
+async def test_a_gateway_relays_to_no_local_address_of_another_machine(nodes, kind, own, other):
+    edge = relay(nodes, kind, own)
+    for number, address in enumerate(["10.0.0.5", *MACHINE_LOCAL]):
+        named = attrs.evolve(workload(f"n{number}", address=address), machine=other)
+        nodes.register(node_key(f"n{number}"), named, DOMAIN, 7.0)
+    assert relayed_hosts(nodes, edge) == {"10.0.0.5", *(MACHINE_LOCAL if own == other != "" else ())}
+
+
+@pytest.mark.parametrize("kind", ["tunnels", "east-west"])
+async def test_a_written_entry_cannot_claim_the_machine_of_the_gateway(nodes, kind):
+    db(nodes)
+    spec = {"address": "127.0.0.1", "serviceAccount": "db", "labels": {SERVICE_LABEL: "db"}}
+    entry = resource("WorkloadEntry", "written", spec, annotations={MACHINE: THIS_MACHINE})
+    assert "127.0.0.1" in {each.host for each in endpoints(snapshot(nodes, db(nodes), entry), DB)}
+    assert relayed_hosts(nodes, relay(nodes, kind, THIS_MACHINE), entry) == {"10.0.0.5"}
+
+
+NAMED = resource(
+    "ServiceEntry",
+    "named",
+    "{hosts: [named.test], location: MESH_INTERNAL, resolution: DNS, ports: [{number: 80, name: tcp, protocol: TCP}],"
+    " endpoints: [{address: vm.test, serviceAccount: other}]}",
+)
+
+
+@pytest.mark.parametrize("envoy", [False, True])
+async def test_envoy_relays_to_no_name(nodes, envoy):
+    edge = relay(nodes, "east-west", THIS_MACHINE, envoy=envoy)
+    assert relayed_hosts(nodes, edge, NAMED) == (set() if envoy else {"vm.test"})
 
 
 async def test_a_gateway_has_a_permit_for_each_registered_sidecar(nodes):

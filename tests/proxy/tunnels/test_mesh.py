@@ -21,6 +21,7 @@ from meshd.protocol.snapshot.instances import instance_server_name
 from meshd.protocol.snapshot.tunnels import TunnelPermit, Tunnels
 from meshd.proxy.tunnels.gateway import MAX_NEW_CONNECTIONS, MAX_SESSIONS, SPARES, has_serial
 from meshd.proxy.tunnels.link import receive_message
+from meshd.proxy.tunnels.proof import PROOF_LIFETIME
 from meshd.proxy.tunnels.wire import LINK_ALPN, Hello, Purpose, Signal, Welcome, encode_message, make_ticket
 from meshd.testing import Mesh, echo, hang, respond
 from tests.support.builders.pki import make_ca
@@ -390,6 +391,32 @@ async def test_a_second_gateway_takes_over(mesh):
         await mesh.sleep(5)
 
 
+def cut_off(mesh: Mesh, *hosts: str) -> None:
+    """Drop all packets between these machines and the control plane."""
+
+    def stall(wire):
+        if wire.client.local.host in hosts and wire.client.peer.port == 15012:
+            wire.stall()
+
+    mesh.network.on_wire = stall
+    for wire in mesh.wires():
+        stall(wire)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("silent", [["gateway"], ["gateway", "home"]], ids=" and ".join)
+async def test_a_tunnel_stays_in_use_without_the_control_plane_of_its_ends(mesh, silent):
+    gateway, home = await start(mesh)
+    cut_off(mesh, *({"gateway": gateway.ip, "home": home.ip}[each] for each in silent))
+    for _ in range(25):
+        assert await seconds_until_served(mesh) == 0
+        await mesh.sleep(2)
+    assert len(mesh.control.components.nodes.silent.rows) == len(silent)
+    await mesh.control.restart()
+    await mesh.sleep(15)
+    assert await seconds_until_served(mesh) == 0
+
+
 @pytest.mark.slow
 async def test_says_that_no_gateway_takes_tunnels(mesh):
     other = await mesh.gateway(namespace="default", tunnels=True)
@@ -515,6 +542,54 @@ async def test_a_call_needs_an_unused_ticket_and_a_destination_in_the_mesh(mesh)
     assert await can_call(hello_for(gateway, web))
     change_permits(gateway, node="gone")
     assert not await can_call(hello_for(gateway, web))
+
+
+@pytest.mark.parametrize("target", ["its own sidecar", "another sidecar", "another program"])
+async def test_a_call_reaches_only_an_address_that_proves_its_identity(mesh, target):
+    """Any workload can register any address."""
+    received = []
+
+    async def record(connection):
+        received.append(await connection.receive())
+        await connection.send(b"secret")
+
+    database = mesh.service("database", record, protocol="tcp", sidecar=False).workload
+    other = mesh.service("other").workload
+    gateway, home = await start(mesh)
+    web = mesh.workload("web")
+    address = {"its own sidecar": Address(web.ip, 15006), "another sidecar": Address(other.ip, 15006)}.get(
+        target, Address(database.ip, database.address.port)
+    )
+    agent = web.proxy.program.proxy.source.agent
+    agent._set_registration(attrs.evolve(agent._registration, address=address.host, inbound_port=address.port))
+    await mesh.sleep(1)
+    await mesh.settled()
+    _, welcome = await open_link(mesh, gateway, home.proxy.engine.deps.tls, home.proxy.status.node)
+    name = instance_server_name(address.host, address.port, "outbound_.9080_._.web.default.svc.cluster.local")
+    hello = openssl_hello(name, ("istio", "from-the-caller"))
+    assert await passes(await connect(mesh, gateway), call_ticket(welcome, 1) + hello) == (target == "its own sidecar")
+    assert [b"from-the-caller" in each for each in received] == [False] * (target == "another program")
+
+
+async def test_a_proof_is_no_connection_for_the_sidecar_and_expires(mesh):
+    connections = []
+
+    async def greet(connection):
+        connections.append(connection)
+        await connection.send(b"hello")
+
+    database = mesh.service("db", greet, protocol="tcp").workload
+    gateway, home = await start(mesh, binds=["db:9080"])
+    wires = []
+    mesh.network.on_wire = wires.append
+    for pause, proofs in ((0, 1), (1, 0), (PROOF_LIFETIME, 1)):
+        await mesh.sleep(pause)
+        wires.clear()
+        connections.clear()
+        assert await (await home.connect("db:9080")).receive() == b"hello"
+        assert len([each for each in wires if each.client.local.host == gateway.ip]) == 1 + proofs
+        assert len(connections) == 1
+    assert b'reason="tls_handshake"' not in (await database.proxy.admin("/stats/prometheus"))[1]
 
 
 async def test_a_call_reaches_no_endpoint_without_mutual_tls(mesh):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import attrs
 import pytest
 import trio
 
@@ -58,6 +59,21 @@ async def test_what_is_known_is_used(nursery, autojump_clock) -> None:
     await trio.sleep(31)
     assert proxy.engine.upstreams["c"].problem == "silent cannot be resolved: no answer"
     assert (await proxy.get()).status == 200
+
+
+@pytest.mark.parametrize(("name", "is_relayed"), [("outbound_.80_._.api", True), ("outbound|80||api", False)])
+async def test_an_east_west_gateway_uses_no_local_address_of_a_name(nursery, autojump_clock, name, is_relayed) -> None:
+    local = ("127.0.0.1", "::ffff:127.0.0.1", "169.254.7.7")
+    snapshot = gateway_to("api:80", discovery=Discovery.DNS)
+    snapshot = attrs.evolve(
+        snapshot,
+        clusters=(*snapshot.clusters, attrs.evolve(snapshot.clusters[0], name=name)),
+        endpoints=(*snapshot.endpoints, attrs.evolve(snapshot.endpoints[0], cluster=name)),
+    )
+    proxy = await RunningProxy.start(nursery, snapshot, resolver=FakeNameService("10.0.0.1", *local))
+    upstream = proxy.engine.upstreams[name]
+    await upstream.wait_ready()
+    assert {each.address.host for each in upstream.hosts.values()} == {"10.0.0.1", *(() if is_relayed else local)}
 
 
 async def test_a_name_is_looked_up_when_its_answer_ends(nursery, autojump_clock) -> None:

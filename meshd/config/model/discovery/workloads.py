@@ -16,7 +16,7 @@ from meshd.config.kinds.fields import TRUE, Map
 from meshd.config.kinds.networking.entries import Resolution, ServiceEntry, WorkloadEntry
 from meshd.config.model.discovery.localities import NETWORK, locality_of
 from meshd.config.model.discovery.services import Port, Service
-from meshd.config.model.discovery.tunnels import TunnelRoute, tunnel_route
+from meshd.config.model.discovery.tunnels import REGISTRATION, TunnelRoute, tunnel_route
 from meshd.config.yaml.document import Document
 
 INBOUND_PORT: Final = "meshd.dev/inbound-port"
@@ -27,6 +27,8 @@ APP_PORT: Final = "meshd.dev/app-port"
 """Annotation of a registered workload: the application's port."""
 HOSTNAME: Final = "meshd.dev/hostname"
 """Annotation of a registered workload: the host name of its machine."""
+MACHINE: Final = "meshd.dev/machine"
+"""Annotation of a registered workload with a loopback or link-local address: the machine that has named it."""
 LAST_CHOICE: Final = "meshd.dev/last-choice"
 """Annotation of a registered workload: it gets requests only if its service or subset has no other endpoint."""
 EXCLUDED_FROM: Final = "meshd.dev/closed-in"
@@ -69,6 +71,8 @@ class Workload:
     """``POD_HELD`` of its pod."""
     container_ports: tuple[int, ...] = ()
     tunnel: TunnelRoute | None = None
+    machine: str = ""
+    """Its ``MACHINE``."""
 
     @property
     def registered(self) -> bool:
@@ -106,6 +110,8 @@ class Backend:
     registered: bool = False
     """As in ``Workload``."""
     tunnel: TunnelRoute | None = None
+    machine: str = ""
+    """As in ``Workload``."""
 
 
 Backends = tuple[tuple[int, tuple[Backend, ...]], ...]
@@ -126,6 +132,7 @@ def from_document(document: Document) -> Workload:
         hostname=annotations.get(HOSTNAME, document.name).partition(".")[0],
         cluster=document.cluster,
         tunnel=tunnel_route(document),
+        machine=annotations.get(MACHINE, "") if document.origin == REGISTRATION else "",
         last_choice=annotations.get(LAST_CHOICE, "") in TRUE,
         health_problem=_unhealthy_reason(document) if annotations.get(HEALTH_CHECKED, "") in TRUE else "",
     )
@@ -235,6 +242,7 @@ def _backend(workload: Workload, port: int, served: int) -> Backend:
         unready=bool(workload.health_problem),
         registered=workload.registered,
         tunnel=workload.tunnel,
+        machine=workload.machine,
     )
 
 

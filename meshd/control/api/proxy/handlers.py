@@ -24,7 +24,7 @@ from meshd.control.publisher import PublishedConfig, Publisher
 from meshd.control.registry.proxies import Nodes, TooManyNodes
 from meshd.control.registry.status import Node, NodeKey
 from meshd.control.registry.targets import locate_metrics
-from meshd.control.sources.sidecars.workloads import Workload
+from meshd.control.sources.sidecars.workloads import THIS_MACHINE, Workload
 from meshd.errors import ConfigError
 from meshd.net.batches import split_by_size
 from meshd.net.http.headers import Headers
@@ -179,7 +179,9 @@ class ProxyApi:
         origin = request.caller.peer.host if request.caller.from_outside else ""
         is_private = request.headers.get(PRIVATE_METRICS_HEADER) is not None
         registration = locate_metrics(read(Registration, request.body), metrics, origin, is_private=is_private)
-        workload = Workload(spiffe.namespace, spiffe.service_account, key.name, registration)
+        workload = Workload(
+            spiffe.namespace, spiffe.service_account, key.name, registration, machine=origin or THIS_MACHINE
+        )
         workload = attrs.evolve(workload, refused=self._refusal(workload))
         before = self._nodes.get(key)
         if workload.refused and (before is None or before.workload.refused != workload.refused):

@@ -1,11 +1,12 @@
 """Joins the registrations of sidecars that have tunnels with those of their gateways. Pure.
 
-A gateway reports which tunnels work, because a sidecar whose link is dead cannot report anything.
+A gateway reports which tunnels work, because a sidecar whose link is dead cannot report anything. For a silent
+gateway, the sidecars report them: it may have crashed, but it may also have lost only the control plane.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from functools import cached_property
 from typing import Final
 from zlib import crc32
@@ -16,6 +17,7 @@ from meshd.config.model.discovery.tunnels import MeshTunnels, TunnelRoute
 from meshd.config.model.hosts import SYSTEM_NAMESPACES
 from meshd.config.yaml.document import Document
 from meshd.control.sources.sidecars.workloads import Workload
+from meshd.net.address import Address
 from meshd.protocol.messages.intercepts import serial_prefix
 from meshd.protocol.messages.problems import ApplicationFault
 from meshd.protocol.snapshot.tunnels import MAX_TUNNEL_GATEWAYS, TunnelGateway, TunnelPermit, Tunnels
@@ -33,8 +35,16 @@ class TunnelIndex:
     @cached_property
     def gateways(self) -> list[Workload]:
         """The gateways that sidecars use."""
-        gateways = (each for each in self.workloads if each.takes_tunnels)
-        return sorted(gateways, key=lambda each: (each.namespace, each.node))[:MAX_TUNNEL_GATEWAYS]
+        ends = sorted((each for each in self.workloads if each.takes_tunnels or each.registration.tunnel), key=_name)
+        connected = [each for each in ends if each.takes_tunnels and not each.silent]
+        taken = set(map(_place, connected))
+        silent = [each for each in ends if each.takes_tunnels and _place(each) not in taken]
+        if connected and silent:
+            # Sidecars must not report for a day that they have no tunnel to a gateway that was replaced.
+            sidecars = (each for each in ends if each.registration.tunnel and not each.silent)
+            used = {place for each in sidecars for place in each.registration.open_tunnels or ()}
+            silent = [each for each in silent if _place(each) in used]
+        return sorted([*connected, *silent][:MAX_TUNNEL_GATEWAYS], key=_name)
 
     @cached_property
     def _open(self) -> list[tuple[Workload, frozenset[str]]]:
@@ -42,19 +52,37 @@ class TunnelIndex:
 
     def is_open(self, workload: Workload) -> bool:
         """Whether any gateway has the tunnel of a workload."""
-        return any(workload.address in hosts for _, hosts in self._open)
+        return any(self._gateways_of(workload))
+
+    def _gateways_of(self, workload: Workload) -> Iterator[Workload]:
+        for gateway, hosts in self._open:
+            # An intercept reports no tunnels. If its tunnel has closed, callers use the real service.
+            if gateway.silent and not workload.is_intercept:
+                if _place(gateway) in (workload.registration.open_tunnels or ()):
+                    yield gateway
+            elif workload.address in hosts:
+                yield gateway
 
     def with_route(self, workload: Workload) -> Workload:
         """A workload with the way to it. It is not healthy while there is none."""
         registration = workload.registration
         if not registration.tunnel:
             return workload
-        gateways = [gateway for gateway, hosts in self._open if workload.address in hosts]
+        gateways = list(self._gateways_of(workload))
         if not gateways and not registration.failure:
             problem = CLOSED if self.gateways else NO_GATEWAY
             kind = ApplicationFault.NO_TUNNEL.value
             registration = attrs.evolve(registration, healthy=False, problem=problem, problem_kind=kind)
         return attrs.evolve(workload, registration=registration, route=_route(gateways, registration.address))
+
+
+def _name(workload: Workload) -> tuple[str, str]:
+    return workload.namespace, workload.node
+
+
+def _place(gateway: Workload) -> str:
+    """A gateway in the ``open_tunnels`` of a sidecar."""
+    return str(Address(gateway.address, gateway.registration.tunnel_port))
 
 
 def _route(gateways: Sequence[Workload], local_host: str = "") -> TunnelRoute:

@@ -36,6 +36,7 @@ from meshd.config.model.discovery.workloads import (
     HOSTNAME,
     INBOUND_PORT,
     LAST_CHOICE,
+    MACHINE,
     TLS_MODE,
 )
 from meshd.config.model.findings import Finding
@@ -58,10 +59,13 @@ from meshd.protocol.messages.long_polls import long_polls_annotation
 from meshd.protocol.messages.problems import ApplicationFault
 from meshd.protocol.messages.proxy import WORKLOAD_NAME, RegisteredWorkload, write
 from meshd.protocol.messages.rollouts import ROLLOUT_LABEL
+from meshd.protocol.snapshot.instances import is_machine_local
 from meshd.protocol.snapshot.tunnels import tunnel_host
 
 ORIGIN = REGISTRATION
 HTTP_PORT_NAME = "http"
+THIS_MACHINE = "local"
+"""The ``Workload.machine`` of a proxy on the control plane's machine."""
 FAILED_PROBE = "meshd.dev/failed-probe"
 """Annotation of a generated entry that is no endpoint. It marks the written entries of a captured machine as unhealthy."""
 UNREADY = "meshd.dev/unready"
@@ -78,6 +82,8 @@ class Workload(RegisteredWorkload):
     """Whether its proxy has stopped renewing the registration, without unregistering."""
     route: TunnelRoute | None = None
     """The way through its tunnel: see ``tunnels.py``."""
+    machine: str = ""
+    """The address from which it has registered, or ``THIS_MACHINE``; "" if that is unknown. A proxy cannot choose it."""
 
     @property
     def address(self) -> str:
@@ -462,6 +468,8 @@ def _workload_entry(
         annotations[LAST_CHOICE] = "true"
     if workload.hostname:
         annotations[HOSTNAME] = workload.hostname
+    if is_machine_local(workload.address):
+        annotations[MACHINE] = workload.machine
     if workload.route is not None:
         annotations[TUNNEL_ROUTE] = write(workload.route).decode()
     if registration.group:
