@@ -42,7 +42,6 @@ from meshd.proxy.upstream.cluster import Upstream
 from meshd.request.exchange import (
     AnyConnectionFilter,
     Exchange,
-    Marked,
     Next,
 )
 from meshd.request.filter_state import FilterStateClaim
@@ -202,7 +201,7 @@ class CompiledSnapshot:
         Code under development says nothing about the real services. So this configuration has the same routes,
         policies and logs, but nothing that judges: its metrics are not shown, and its upstreams are separate.
         """
-        exchange.set_state(Marked())
+        exchange.is_marked = True
         if self.is_for_developers:
             return self
         if self._developer_config is None:

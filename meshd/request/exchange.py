@@ -141,10 +141,6 @@ class RemovedHeaders:
     headers: Headers
 
 
-class Marked:
-    """The state of a developer's exchange: see ``CompiledSnapshot.for_developers``."""
-
-
 def is_probe(exchange: Exchange) -> bool:
     """Whether meshd itself has sent a request. Loops over all requests test for ``PROBE_HEADER`` first, to save the call.
 
@@ -278,6 +274,7 @@ class Exchange:
         "flags",
         "grpc",
         "grpc_status",
+        "is_marked",
         "metadata",
         "original_path",
         "reason",
@@ -368,6 +365,8 @@ class Exchange:
         self.claimed_client = b""  # The x-real-ip and forwarded that a gateway has removed as untrusted.
         self.trace: Trace | None = None
         """The trace. Only requests that are sent to a collector have one."""
+        self.is_marked = False
+        """Whether it is a developer's exchange: see ``CompiledSnapshot.for_developers``."""
         self.reroute = False
         """Set by a filter that changed values on which the route depends. The route is then selected again."""
         self._states: dict[type, Any] | None = None
@@ -454,7 +453,7 @@ class Exchange:
 
     def mark(self) -> None:
         """Make it a developer's exchange, before its upstream is chosen. Idempotent."""
-        self.set_state(Marked())
+        self.is_marked = True
 
     def update_route(self) -> None:
         """Select the route now, because a filter has set ``reroute``. Without a proxy, the caller of the filters does it."""

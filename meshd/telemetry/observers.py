@@ -22,7 +22,7 @@ from meshd.net.owners import Contained, Owner, report_bug
 from meshd.protocol.snapshot.cluster import Cluster
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import Telemetry
-from meshd.request.exchange import Exchange, Marked
+from meshd.request.exchange import Exchange
 from meshd.request.filter_state import FilterStateClaim, FilterStateStore
 from meshd.telemetry.metrics.labels import OnDemandPeers
 from meshd.telemetry.metrics.prometheus import Registry
@@ -64,7 +64,7 @@ class Backlog:
 
     def judged(self) -> Iterator[Exchange]:
         """The running exchanges that say something about a service, which those of developers do not."""
-        return (exchange for exchange in self.running if exchange.get_state(Marked) is None)
+        return (exchange for exchange in self.running if not exchange.is_marked)
 
     def collector(self, read: ReadBatch) -> Callable[[Exchange, float], None]:
         """A function that stores the exchanges of one configuration.

@@ -483,6 +483,8 @@ def recorded_requests(proxies: Sequence[LocalProxy]) -> tuple[RecentRequests, ..
             continue
         targets: dict[str, list[RecordedRequest]] = {}
         for each in proxy.requests:
+            if each.is_marked:
+                continue
             direction, _, host = each.cluster.rpartition("|")
             if each.is_inbound and direction:
                 targets.setdefault(f"the application of {proxy.name}", []).append(each)

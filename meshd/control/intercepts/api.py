@@ -37,7 +37,13 @@ from meshd.control.health.lines import MAX_DETAILS, first_details
 from meshd.control.instances.inventory import Inventory
 from meshd.control.instances.sidecars import NO_GATEWAY_HINT
 from meshd.control.intercepts.paths import path_conflict
-from meshd.control.intercepts.permission import diversion_problem, find_namespace, leak_warnings, permitted_sidecars
+from meshd.control.intercepts.permission import (
+    counting_warnings,
+    diversion_problem,
+    find_namespace,
+    leak_warnings,
+    permitted_sidecars,
+)
 from meshd.control.intercepts.sites import site_urls
 from meshd.control.peers.table import Peers
 from meshd.control.publisher import Publisher
@@ -111,7 +117,7 @@ class Intercepts:
             sites=site_urls(mesh, host, listen_ports),
             warnings=problems[:MAX_DETAILS],
             control_planes=tuple(each.address for each in self.separate_peers.running) if self.separate_peers else (),
-            leaks=tuple(leak_warnings(self.nodes.local_and_remote, wanted.namespace)),
+            leaks=self._leaks(wanted.namespace),
         )
         return uncached_response(write(plan))
 
@@ -287,6 +293,10 @@ class Intercepts:
         leases = filter(counts, leases_of(node.workload for node in self.nodes.intercepts))
         return path_conflict(wanted, leases, lambda one, other: bool(instances(one) & instances(other)))
 
+    def _leaks(self, namespace: str) -> tuple[str, ...]:
+        proxies = self.nodes.local_and_remote
+        return (*leak_warnings(proxies, namespace), *counting_warnings(proxies))
+
     def check(self) -> Iterator[Line]:
         """Yield a line for each intercept of the mesh."""
         self._note_closed_tunnels()
@@ -306,7 +316,7 @@ class Intercepts:
         if closed_since is None:
             sidecars = self._sidecars(service_host(lease.service, lease.namespace))
             problems = first_details(self._diversion_problems(sidecars, lease.request))
-            leaks = leak_warnings(self.nodes.local_and_remote, lease.namespace)
+            leaks = self._leaks(lease.namespace)
             return Line(INTERCEPTS, OK, f"{text}, but not at all instances" if problems else text, (*problems, *leaks))
         if trio.current_time() < closed_since + RESTART_PERIOD:
             return Line(INTERCEPTS, OK, f"{text}, but its tunnel is not open yet")

@@ -99,5 +99,13 @@ def leak_warnings(proxies: Iterable[Node], namespace: str) -> Iterator[str]:
         yield f"Envoy ignores links, and its routes can let caches store marked responses: run {_list(envoys)} without --envoy"
 
 
+def counting_warnings(proxies: Iterable[Node]) -> Iterator[str]:
+    """Name the proxies that cannot tell a developer's traffic from real traffic."""
+    # COMPAT(0.9.0): its proxies count the calls of a laptop, and the deadlines of marked gRPC calls.
+    names = [proxy.full_name for proxy in proxies if proxy.scope.envoy or proxy.scope.reads < FORMAT]
+    if names:
+        yield f"Envoy and older releases count a developer's failures for incidents and ejections: {_list(names)}"
+
+
 def _list(names: list[str]) -> str:
     return ", ".join(first_details(sorted(names)))

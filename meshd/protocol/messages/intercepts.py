@@ -105,4 +105,4 @@ class InterceptPlan:
     control_planes: tuple[str, ...] = ()
     """The addresses of the other control planes at which the sidecar must also register."""
     leaks: tuple[str, ...] = ()
-    """A warning about each kind of proxy that does not keep the intercept inside the mesh."""
+    """A warning about each kind of proxy that does not keep the intercept inside the mesh, or out of its counts."""

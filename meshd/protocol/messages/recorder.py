@@ -126,6 +126,8 @@ class RecordedRequest:
     bytes_sent: int = attrs.field(default=0, metadata=_ALWAYS_WRITTEN)
     listener: str = ""
     chain: str = ""
+    is_marked: bool = False
+    """Whether it was a developer's, by the mark or the certificate of an intercept."""
 
     @property
     def started(self) -> float:
@@ -323,6 +325,7 @@ class TapResponse:
 _NEW_PARTS: Final = (
     *(f"RecordedRequest.{name}" for name in ("worker", "number", "protocol", "bytes_received", "bytes_sent")),
     *("RecordedRequest.listener", "RecordedRequest.chain", "TapResult.gap", "TapRequest.exact", "TapQuery.exact"),
+    "RecordedRequest.is_marked",
 )
 _CODECS: Final = Codecs(FIRST_FORMAT, gates=(Gate("", FIRST_FORMAT, *_NEW_PARTS, protects=False),))
 

@@ -21,7 +21,7 @@ from meshd.protocol.messages.intercepts import is_below, mark_digest
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.names import CALLER_HEADER, inbound_cluster, parse_cluster_name
 from meshd.protocol.snapshot.root import Intercept
-from meshd.request.exchange import Exchange, Marked, Reply
+from meshd.request.exchange import Exchange, Reply
 from meshd.request.marks import ReceivedMarks, marks_in, set_marks
 
 _CALLER: Final = CALLER_HEADER.encode()
@@ -98,7 +98,7 @@ class Intercepts:
 
     def classify(self, exchange: Exchange) -> None:
         """Decide whether a request is a developer's. It is called again when its filters have run and its cluster is known."""
-        if exchange.get_state(Marked) is not None:
+        if exchange.is_marked:
             return
         request = exchange.request
         if any(self._of_request(request.headers)) or any(_leads_to(exchange, each) for each in self._of_path(request)):

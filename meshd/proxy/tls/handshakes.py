@@ -26,7 +26,13 @@ from meshd.net.tls.context import VerifyingSslContext
 from meshd.protocol.snapshot.cluster import Endpoint, TlsMode, UpstreamTls, names_of
 from meshd.protocol.snapshot.listener import DownstreamTls
 from meshd.protocol.snapshot.matches import MESH_ROOTS, WORKLOAD
-from meshd.protocol.snapshot.names import ANY_HTTP_ALPN, REMOTE_ALPN, TUNNEL_ALPN, is_intercept_certificate
+from meshd.protocol.snapshot.names import (
+    ANY_HTTP_ALPN,
+    INTERCEPT_SERIAL_TAG,
+    REMOTE_ALPN,
+    TUNNEL_ALPN,
+    is_intercept_certificate,
+)
 from meshd.protocol.snapshot.root import (
     ACME_CERTIFICATE,
     FILE_CERTIFICATE,
@@ -106,6 +112,8 @@ class TlsKeys:
         if secret is None:
             raise IdentityError(f"the secret {name} is missing: create it, or allow this gateway to read it")
         if not secret.certificate_pem:
+            if (own := self.source.current) is not None and own.serial.startswith(INTERCEPT_SERIAL_TAG.hex()):
+                raise IdentityError(f"an intercept does not get the private key of the secret {name}")
             place = (
                 "its file is empty" if name.startswith(FILE_CERTIFICATE) else "tls.crt is empty, absent or too large"
             )

@@ -115,14 +115,15 @@ class UnknownHosts:
         return tuple(part for each in reports for part in _divide_reports(each, called))
 
     def _take_ended(self) -> Iterator[Entry]:
-        """The outbound calls that were recorded since the last report."""
+        """The outbound calls that were recorded since the last report, if the metrics have counted them."""
         last_number = self._last_entry_number
         for record in self._recorder.newest_first():
             entry = Entry(*record)
             if entry.number <= last_number:
                 break
             self._last_entry_number = max(self._last_entry_number, entry.number)
-            if entry.connection.direction is Direction.OUTBOUND and not is_opened_tunnel(entry.method, entry):
+            is_counted = not (entry.is_marked or is_opened_tunnel(entry.method, entry))
+            if entry.connection.direction is Direction.OUTBOUND and is_counted:
                 yield entry
 
 

@@ -59,6 +59,8 @@ class Entry:
     bytes_sent: int
     allowed_by: str
     ending: str
+    is_marked: bool
+    """Whether it was a developer's exchange."""
 
 
 def decode_text(value: bytes) -> str:

@@ -253,6 +253,7 @@ def _record(entry: Entry, offset: float, started: str, secret_names: frozenset[s
         bytes_received=entry.bytes_received,
         bytes_sent=entry.bytes_sent,
         version=entry.version,
+        is_marked=entry.is_marked,
         request_headers=request,
         response_headers=_headers(entry.response_headers, names, secrets)[0],
     )

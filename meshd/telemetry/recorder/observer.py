@@ -219,7 +219,7 @@ def _record(number: int, version: str, exchange: Exchange) -> _Record:
         exchange.downstream_peer, remote, exchange.attempts, exchange.tries,
         exchange.status, exchange.grpc_status, exchange.flags or None, exchange.detail,
         exchange.answered_by, exchange.upstream_failure, exchange.bytes_received, exchange.bytes_sent,
-        exchange.allowed_by, exchange.ending,
+        exchange.allowed_by, exchange.ending, exchange.is_marked,
     )
     # fmt: on
 

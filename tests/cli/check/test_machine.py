@@ -109,6 +109,17 @@ def test_requests_without_a_response_have_failed() -> None:
     assert (counted.state, counted.cause) == ("error", "the client disconnected, often after its own timeout")
 
 
+def test_the_recorded_failures_of_a_developer_count_for_nothing() -> None:
+    exchange = finished()
+    exchange.status = 500
+    exchange.mark()
+    record = recorded(exchange)
+    requests = tuple(attrs.evolve(record, number=number) for number in range(5))
+    assert recorded_requests((attrs.evolve(proxy(), requests=requests),)) == ()
+    real = tuple(attrs.evolve(each, is_marked=False) for each in requests)
+    assert [each.state for each in recorded_requests((attrs.evolve(proxy(), requests=real),))] == ["error"]
+
+
 @pytest.mark.parametrize(("step", "states"), [(1, ["error"]), (100, [])])
 def test_the_recorded_failures_of_a_busy_proxy_prove_nothing(step: int, states: list[str]) -> None:
     requests = tuple(attrs.evolve(FAILED_CALL, number=number * step) for number in range(5))

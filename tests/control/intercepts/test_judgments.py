@@ -29,6 +29,12 @@ spec:
     connectionPool: {http: {http2MaxRequests: 3}}
     outlierDetection: {consecutive5xxErrors: 1, baseEjectionTime: 1h, maxEjectionPercent: 100}
 """
+MIRROR = """
+apiVersion: networking.istio.io/v1
+kind: VirtualService
+metadata: {name: api, namespace: staging}
+spec: {hosts: [api], http: [{route: [{destination: {host: api}}], mirror: {host: db}}]}
+"""
 CACHE_FOR_WEB = """
 apiVersion: security.istio.io/v1
 kind: AuthorizationPolicy
@@ -53,6 +59,7 @@ async def real_round(mesh: Mesh, gateway) -> None:
     (await gateway.call(f"GET {SHOP}/")).expect(status=200)
     (await mesh.call("partner", "GET http://front/")).expect(status=200)
     (await mesh.call("web", "GET http://db/")).expect(status=200)
+    await mesh.call("web", "GET http://real.test/")
     await trio.sleep(1)
 
 
@@ -72,9 +79,10 @@ async def developer_call(mesh: Mesh, gateway, laptop: Laptop, rng: Random) -> No
     calls = (
         lambda: gateway.call(f"GET {SHOP}/", headers=mark, timeout=10),
         lambda: mesh.call("partner", "GET http://front/", headers=mark, timeout=10),
-        lambda: mesh.call("web", "POST http://api/new", headers=mark, body=b"x", timeout=10),
+        lambda: mesh.call("web", "POST http://api/broken", headers=mark, body=b"x", timeout=10),
         lambda: mesh.call("web", "POST http://api/a.B/C", headers=mark | GRPC, protocol="grpc"),
         lambda: mesh.call("front", "POST http://api.staging/a.B/C", headers=mark | GRPC, protocol="grpc"),
+        lambda: mesh.call("web", "GET http://unknown.test/", headers=mark),
         lambda: laptop.call("GET http://db/broken", timeout=10),
         lambda: laptop.call("DELETE http://db/broken", headers=mark, timeout=10),
         lambda: laptop.call("GET http://unknown.test/", timeout=10),
@@ -123,7 +131,7 @@ async def test_the_traffic_of_a_developer_changes_no_judgment(mesh: Mesh, seed):
     mesh.service("db", lambda request: rng.choice(FAILURES) if "broken" in request.path else 200, namespace="staging")
     for name in ("cache", "queue"):
         mesh.service(name, b"hello", namespace="staging", protocol="tcp")
-    gateway = await open_shop(mesh, FRAGILE, CACHE_FOR_WEB)
+    gateway = await open_shop(mesh, FRAGILE, MIRROR, CACHE_FOR_WEB)
     laptop = await Laptop(mesh, "ann", lambda _request: rng.choice(FAILURES)).intercept("api")
     for _ in range(ROUNDS):
         await real_round(mesh, gateway)

@@ -12,6 +12,7 @@ from meshd.control.api.operator.roles import Operator, Role
 from meshd.control.api.requests import Refusal
 from meshd.control.intercepts.permission import (
     OPERATORS_ANNOTATION,
+    counting_warnings,
     diversion_problem,
     find_namespace,
     leak_warnings,
@@ -73,3 +74,10 @@ def test_proxies_that_cannot_keep_an_intercept_in_the_mesh_are_named():
     assert "gateway.envoy without --envoy" in of_envoy
     assert diversion_problem(older[1], OPEN) == ""
     assert "older release" in diversion_problem(older[1], OPEN, has_paths=True)
+
+
+@pytest.mark.parametrize(("change", "count"), [({}, 0), ({"envoy": True}, 1), ({"reads": FIRST_FORMAT}, 1)], ids=str)
+def test_the_proxies_that_count_a_developers_traffic_are_named(change, count):
+    (node,) = sidecars("shop")
+    node.scope = attrs.evolve(node.scope, **change)
+    assert [warning.rpartition(": ")[2] for warning in counting_warnings([node])] == ["api-1.shop"] * count
