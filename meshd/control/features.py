@@ -12,6 +12,7 @@ from meshd.control.api.operator.roles import RoleGuard
 from meshd.control.api.requests import Response, Routes
 from meshd.control.health.lines import label
 from meshd.protocol.messages.health import Check, Line
+from meshd.protocol.messages.operator import WaitingProxy
 from meshd.protocol.messages.rollouts import RolloutRow
 
 
@@ -32,6 +33,8 @@ class FeatureParts:
     operator_routes: Callable[[RoleGuard], Routes] = lambda _allow: {}
     pages: Mapping[str, ConsolePage] = attrs.field(factory=dict)
     checks: Mapping[Check, Callable[[], Iterable[Line]]] = attrs.field(factory=dict)
+    waiting: Callable[[], Iterable[WaitingProxy]] = tuple
+    """What must still follow the present configuration, for ``meshd wait``."""
     admission_warnings: Callable[[Document, Sequence[Document]], Iterable[Finding]] = lambda _document, _cluster: ()
     update_metrics: Callable[[], None] = lambda: None
     read_state: Callable[[], None] = lambda: None

@@ -71,8 +71,12 @@ def test_an_upgrade_interrupts_no_call_between_services_and_can_be_undone(tmp_pa
         engine.run("docker restart store-shop-1")
         assert_runs(engine, mesh_proxy_store=new, client_1_sidecar=old)
 
+        rules = "{action: DENY, rules: [{to: [{operation: {paths: [/closed]}}]}]}"
+        engine.run(f"{MESHD} apply -f - -n store --wait", resource("AuthorizationPolicy", "closed", rules))
+        engine.run('sudo() { "$@"; }\n' + commands_of("install/upgrade.md", "0-applied"))
         switch(engine, earlier)
         assert_runs(engine, mesh_1=old, mesh_agent_1=old, mesh_gateway=old, shop_1_sidecar=old)
+        engine.until("curl --silent --write-out '%{http_code}' http://shop.localhost/closed", "403$")
         assert engine.run(f"{MESHD} ca show --pem") == root
         assert set(engine.run("docker logs store-intruder-1 2>/dev/null").split()) == {"failed"}
 

@@ -180,9 +180,11 @@ class ConfigPipeline:
         if incoming.name == REGISTRATIONS:
             self._announced = self._nodes.changed
         if incoming.name == self.store.source.name:
-            self._read_version.update(self._merger.changed_documents(incoming.name))
+            changed = self._merger.changed_documents(incoming.name)
+            self._read_version.update(changed)
             self._stale_reason = incoming.stale
-            if incoming.hold != self._nodes.sites.hold or self._nodes.sites.findings:
+            sites = self._nodes.sites
+            if sites.follow_store(changed) or incoming.hold != sites.hold or sites.findings:
                 self._nodes.set_hold(incoming.hold)
                 # A start must not publish the hosts of containers from before the hold was known.
                 self._merger.expect(REGISTRATIONS)

@@ -38,6 +38,7 @@ from meshd.config.model.findings import BYPASS_CODES
 from meshd.config.model.hosts import GATEWAY_NAMESPACE, service_host
 from meshd.errors import ConfigError, MeshdError
 from meshd.htpasswd import entry_problem
+from meshd.protocol.messages.docker import DOCKER_GATEWAY
 from meshd.protocol.messages.health import ERROR
 from meshd.protocol.messages.operator import (
     CONTROL_PLANE,
@@ -198,7 +199,7 @@ def report(change: Change, plan: Plan, destination: Destination, version: str, t
     bypasses, errors = _errors(change.control, plan, progress)
     problems = [*_gateway_problems(change, progress), *errors]
     has_own_port = site.server.port and not site.server.gateway
-    if has_own_port and set(problems) - {_no_gateway(change)}:
+    if has_own_port and set(problems) - {_no_gateway(change)} and not _has_docker_gateway(change.control):
         example = f"{'https' if site.https else 'http'}://{site.host}:PORT{site.path}"
         problems.append(f"if another program has port {site.port}, repeat this command with a free one: {example}")
     if site.https and not problems and site.server.files is None:
@@ -243,6 +244,11 @@ def _file_problems(nodes: NodesResponse, files: CertificateFiles) -> Iterator[st
     for status in nodes.certificates:
         if status.state == ERROR and status.name.startswith(f"file {files.certificate} of "):
             yield f"{status.name}: {status.problem}\n  -> {status.fix}"
+
+
+def _has_docker_gateway(control: str) -> bool:
+    gateways = send_request(control, NodesResponse, "nodes").gateways
+    return any("=".join(DOCKER_GATEWAY) in gateway.labels for gateway in gateways)
 
 
 def _no_gateway(change: Change) -> str:

@@ -25,7 +25,7 @@ def https_hint(rows: Iterable[ObjectRow]) -> str:
         )
     if runs_as_service_user():
         return "add MESHD_CONTROL_ACME=you@example.com to /etc/meshd/control.env, restart meshd-control, and then repeat this command"
-    return "start the control plane with --acme EMAIL, and then repeat this command"
+    return "start the control plane with --acme EMAIL (in Compose: MESHD_ACME in .env), and then repeat this command"
 
 
 def gateway_hint(rows: Iterable[ObjectRow]) -> str:
@@ -34,11 +34,16 @@ def gateway_hint(rows: Iterable[ObjectRow]) -> str:
         return "see `kubectl get pods -A -l app=meshd-gateway`"
     if runs_as_service_user():
         return "start one with `sudo systemctl enable --now meshd-gateway.socket meshd-gateway.service`"
-    return "start `meshd gateway` without --config and --publish, which make it ignore the control plane"
+    return (
+        "start `meshd gateway` without --config and --publish, which make it ignore the control plane; "
+        "in Compose, `meshd check` shows why it does not run"
+    )
 
 
 def service_hint(rows: Iterable[ObjectRow], name: str) -> str:
     """How to get a service."""
     if _is_cluster(rows):
         return "create its Service first, or name its namespace with -n"
+    if namespaces := sorted({row.namespace for row in rows if row.kind == "Service" and row.name == name}):
+        return f"it exists in {', '.join(namespaces)}: add -n {namespaces[0]}"
     return f"start its sidecar first: meshd sidecar --service {name or 'NAME'} --upstream :PORT"

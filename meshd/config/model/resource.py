@@ -7,7 +7,7 @@ from typing import Any, Final, Generic, TypeVar
 import attrs
 
 from meshd.config.kinds.fields import Map, PolicyTargetReference
-from meshd.config.yaml.document import GENERATED_AGE, Document
+from meshd.config.yaml.document import APPLIED_AGE, GENERATED_AGE, Document
 from meshd.protocol.snapshot.filters import FilterSpec
 from meshd.protocol.snapshot.listener import HttpOverrides
 from meshd.protocol.snapshot.nginx import NginxLocation
@@ -117,6 +117,11 @@ class NamedResource(Generic[Resource]):
     def is_generated(self) -> bool:
         """Whether meshd has generated it for a published host."""
         return self.age_key[0] == GENERATED_AGE
+
+    @property
+    def is_applied(self) -> bool:
+        """Whether it is in the directory of ``--applied``, and has no annotation of ``meshd publish``."""
+        return self.age_key[0] == APPLIED_AGE
 
     def __str__(self) -> str:
         return f"{self.kind} {self.namespace}/{self.name}"

@@ -31,7 +31,7 @@ DEFAULTS_FILE = "meshd up"
 """The same for the default resources of that command."""
 GENERATED_AGE = "~~"
 """In place of a creation time, it sorts after every object that a user wrote."""
-_APPLIED_AGE = "~applied"
+APPLIED_AGE = "~applied"
 """It sorts after the objects of the user's files, and before the generated ones."""
 
 
@@ -138,7 +138,7 @@ class Document:
         if self.generator:
             age = GENERATED_AGE
         elif self.is_applied and PUBLISHED_ANNOTATION not in self.annotations:
-            age = _APPLIED_AGE
+            age = APPLIED_AGE
         return (age, self.name, self.namespace)
 
     def __str__(self) -> str:

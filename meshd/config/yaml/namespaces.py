@@ -60,7 +60,12 @@ def is_local(metadata: Mapping[str, Any], kind: object = "") -> bool:
 
 
 def _is_published(metadata: Mapping[str, Any]) -> bool:
-    return metadata.get("namespace") in _PRIVILEGED and str(metadata.get("name")).startswith(_PUBLISHED_PREFIX)
+    return is_published_name(str(metadata.get("namespace")), str(metadata.get("name")))
+
+
+def is_published_name(namespace: str, name: str) -> bool:
+    """Whether a resource has a name of those that ``meshd publish`` writes."""
+    return namespace in _PRIVILEGED and name.startswith(_PUBLISHED_PREFIX)
 
 
 def published_password_error(metadata: Mapping[str, Any], namespace: str) -> Problem | None:

@@ -24,6 +24,8 @@ def different_resources(wanted: Iterable[Document], stored: Iterable[Document], 
         if is_cluster and not _is_compared_in_cluster(document):
             continue
         definitions = by_key.get(document.key, ())
+        # The applied copy of a file's resource has no effect.
+        definitions = [each for each in definitions if not each.is_applied] or definitions
         if not definitions or not all(_is_same(document, definition) for definition in definitions):
             different.append(str(document.key))
     return different

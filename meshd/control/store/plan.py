@@ -27,6 +27,7 @@ from meshd.config.documents.directory import LastGoodStore
 from meshd.config.documents.merge import entry_precedence
 from meshd.config.documents.source import Entry, SourceSet, Texts, uncertain_files
 from meshd.config.documents.text import STAMP, WrittenResource, is_hidden, is_same_secret, read_written
+from meshd.config.documents.version import object_digest
 from meshd.config.extensions.registry import KINDS
 from meshd.config.kinds.fields import DEFAULT_NAMESPACE
 from meshd.config.kinds.registry import CORE, FOREIGN_KINDS
@@ -474,8 +475,8 @@ def plan_texts(texts: Mapping[str, bytes | None], present: StoreView) -> Plan:
     Raises:
         ChangeNotPossible: a resource of a file that commands may not change would be different.
     """
-    _check_unchanged({name: text for name, text in texts.items() if not present.is_writable(name)}, present)
-    texts = {name: text for name, text in texts.items() if present.is_writable(name)}
+    if not all(map(present.is_writable, texts)):
+        texts = _writable_texts(texts, present)
     # An empty file counts as one that a program has just begun to write.
     changed = {
         name: b"\n" if text == b"" else text for name, text in texts.items() if _must_restore(name, text, present)
@@ -509,17 +510,35 @@ def plan_texts(texts: Mapping[str, bytes | None], present: StoreView) -> Plan:
     return Plan(tuple(steps), changed, present.expected_for(changed))
 
 
-def _check_unchanged(texts: Mapping[str, bytes | None], present: StoreView) -> None:
-    """Compare the resources of all these texts together, because one may only have moved."""
-    now = _by_key(each for name in texts for each in present.objects(name))
-    then = _by_key(each for name, text in texts.items() for each in present.parse(name, text)[0])
-    reasons = []
-    for key in sorted({*now, *then}, key=str):
-        if action_of(then.get(key), now.get(key)) is not Action.UNCHANGED:
-            file = (now.get(key) or then[key]).origin.file
-            reasons.append(f"{key} has changed in {file}, which no command writes: restore that file yourself first")
+def _writable_texts(texts: Mapping[str, bytes | None], present: StoreView) -> dict[str, bytes | None]:
+    """Leave out the texts that commands may not change, and the applied copies of their resources.
+
+    Resources are compared, not texts, because one may have moved to another file, or between a file and ``applied``.
+    """
+    keys = {
+        each.key for name, text in texts.items() for each in (*present.objects(name), *present.parse(name, text)[0])
+    }
+    names = {*texts, *(present.name_of(entry.file) for key in keys for entry in present.content.places(key))}
+    now = _by_key(each for name in names for each in present.objects(name))
+    then = _by_key(each for name in names for each in present.parse(name, texts.get(name, present.text(name)))[0])
+    copies, reasons = set(), []
+    for key in sorted(keys, key=str):
+        versions = (now.get(key), then.get(key))
+        files = [each.origin.file for each in versions if each and not present.is_writable(each.origin.file)]
+        if not files:
+            continue
+        copies.add(present.place_of(key))
+        if len(set(map(_content_of, versions))) > 1:
+            reasons.append(f"{key} has changed in {files[0]}, which no command writes: restore that file first")
     if reasons:
         raise ChangeNotPossible("by_hand", reasons)
+    return {name: text for name, text in texts.items() if present.is_writable(name) and name not in copies}
+
+
+def _content_of(resource: WrittenResource | None) -> str:
+    if resource is None:
+        return ""
+    return resource.stamp if resource.entry.document is None else object_digest(resource.entry.document)
 
 
 def _must_restore(name: str, text: bytes | None, present: StoreView) -> bool:

@@ -118,6 +118,8 @@ class WaitFacts:
     """Returns why the changes of the store do not arrive; "" if they do."""
     findings: Callable[[], Awaitable[Iterable[Finding]]]
     """Waits for the analysis of the latest changes. Raises Refusal before the first one."""
+    others: Callable[[], Iterable[WaitingProxy]]
+    """Returns what else must still follow the present version."""
 
 
 def judged_among(names: Iterable[str], own: Collection[str]) -> tuple[str, ...]:
@@ -183,6 +185,7 @@ class RolloutWaiter:
         if own is None or any(name.startswith(IDENTITY) for name, _ in own.versions):
             waiting += self._waiting_agents()
         waiting += self._unknown_proxies()
+        waiting += self.facts.others()
         return WaitResponse(
             history.version,
             not waiting and self.changer.deps.settled() and history.settled,

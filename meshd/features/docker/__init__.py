@@ -4,5 +4,6 @@ Begin with ``capture/``, which gives each container its rules and a sidecar. ``p
 ``compose/`` writes the override file of a project, and ``cli/`` has the commands.
 
 In the control plane, ``control.py`` opens ``api.py`` for the agents, and ``instances.py`` reads their reports for the
-inventory. The sites that labels publish are a source of the core (``control/sources/sidecars/sites.py``).
+inventory. ``routes.py`` tells the agents what their gateways must reach. The sites that labels publish are a source of
+the core (``control/sources/sidecars/sites.py``).
 """

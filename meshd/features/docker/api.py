@@ -28,11 +28,13 @@ from meshd.control.sources.sidecars.claim_files import ClaimFiles
 from meshd.control.state.names import BANS_DIRECTORY
 from meshd.errors import IdentityError, MeshdError
 from meshd.features.docker.instances import container_id, loopback_reason, read_container
+from meshd.features.docker.routes import PublishedRoutes
 from meshd.net.token_bucket import Buckets, Rate
 from meshd.protocol.messages.docker import (
     MAX_REPORT_SIZE,
     REPORT_INTERVAL,
     REPORT_PATH,
+    ROUTES_PATH,
     ContainerCondition,
     ContainerService,
     ContainerStatus,
@@ -42,6 +44,7 @@ from meshd.protocol.messages.docker import (
 )
 from meshd.protocol.messages.health import ERROR, OK, PROXIES, WARNING, Line
 from meshd.protocol.messages.node import JoinToken
+from meshd.protocol.messages.operator import WaitingProxy
 from meshd.protocol.messages.proxy import CONTROL_PATH, GoneContainer, read, write
 from meshd.text import format_count, mask_unprintable
 from meshd.units import MINUTES
@@ -69,6 +72,7 @@ class DockerApi:
     on_containers: Callable[[str, tuple[str, ...]], None]
     """Gets all containers of a machine that should have a proxy."""
     claims: ClaimFiles | None
+    gateway_routes: PublishedRoutes
     _reports: dict[str, tuple[float, EngineReport]] = attrs.field(factory=dict, init=False)
     _rates: Buckets = attrs.field(factory=lambda: Buckets(TOKEN_RATE), init=False)
     _pruned_at: float = attrs.field(default=-math.inf, init=False)
@@ -78,18 +82,25 @@ class DockerApi:
 
     @property
     def routes(self) -> Routes:
-        return {(b"POST", "/v1/node/proxy-tokens"): self.create_token, (b"PUT", REPORT_PATH): self.put_report}
+        return {
+            (b"POST", "/v1/node/proxy-tokens"): self.create_token,
+            (b"PUT", REPORT_PATH): self.put_report,
+            (b"GET", ROUTES_PATH): self.get_routes,
+        }
 
     def _is_allowed(self, node: str) -> bool:
         return any(matches_node(pattern, node) for pattern in self.allowed)
+
+    def _check_allowed(self, node: str) -> None:
+        if not self._is_allowed(node):
+            hint = f"start the control plane with --docker-nodes {node}"
+            raise Refusal(403, "no_docker_node", f"the containers of {node} may not join this mesh", hint=hint)
 
     async def create_token(self, request: Request) -> Response:
         """``POST /v1/node/proxy-tokens``."""
         node, now = self.machine_of(request), trio.current_time()
         message = read(ProxyTokenRequest, request.body)
-        if not self._is_allowed(node):
-            hint = f"start the control plane with --docker-nodes {node}"
-            raise Refusal(403, "no_docker_node", f"the containers of {node} may not join this mesh", hint=hint)
+        self._check_allowed(node)
         if wait := self._rates.take(node, now):
             raise Refusal(429, "too_many_requests", "too many requests for join tokens", retry_after=wait)
         if prune := now >= self._pruned_at + PRUNE_INTERVAL:
@@ -130,6 +141,20 @@ class DockerApi:
         if self.claims is not None and message.services is not None and self._is_allowed(node):
             await self._save_claims(self.claims, node, message.services)
         return Response(204, headers=())
+
+    async def get_routes(self, request: Request) -> Response:
+        """``GET /v1/node/routes?version=VERSION``."""
+        self._check_allowed(self.machine_of(request))
+        routes = await self.gateway_routes.wait_change(request.query.removeprefix("version="))
+        return Response(204, headers=()) if routes is None else uncached_response(write(routes))
+
+    def waiting(self) -> Iterator[WaitingProxy]:
+        """The agents whose gateways cannot serve the present routes yet."""
+        self._drop_old_reports()
+        for node, (_, each) in sorted(self._reports.items()):
+            routes = self.gateway_routes.current() if each.routes and self._is_allowed(node) else None
+            if routes is not None and routes.version != each.routes:
+                yield WaitingProxy(node, "STALE", "this node agent is still preparing its gateway")
 
     async def _save_claims(self, files: ClaimFiles, node: str, services: tuple[ContainerService, ...]) -> None:
         if (claims := files.changed_claims(node, services)) is not None:

@@ -33,6 +33,9 @@ MAX_NAME_LENGTH = 253
 REPORT_PATH = "/v1/node/containers"
 REPORT_INTERVAL = 10.0
 """Seconds between two reports of an agent."""
+ROUTES_PATH = "/v1/node/routes"
+ROUTES_WAIT = 10.0
+"""Seconds after which a request for changed routes gets the status 204. An agent waits 15 s for any response."""
 MAX_PERMISSIVE_PORTS = 128
 """Of one workload. Each port has filter chains of its own."""
 TUNNEL_MACHINE = "meshd.dev/tunnel-machine"
@@ -43,6 +46,8 @@ ALL_PERMISSIVE = f"{PERMISSIVE_PORTS}.all", "true"
 """The label of a proxy for the value ``*``."""
 BEHIND_PASSWORD = "meshd.dev/behind-password", "true"
 """The label of a proxy whose container a ``meshd.dev/password`` protects."""
+DOCKER_GATEWAY = "meshd.dev/docker-gateway", "true"
+"""The label of a gateway that a node agent has started. Docker publishes only its ports for HTTP and HTTPS."""
 _PERMISSIVE_RANGE = re.compile(rf"{re.escape(PERMISSIVE_PORTS)}\.([0-9]{{1,5}})-([0-9]{{1,5}})")
 
 
@@ -68,6 +73,21 @@ class ContainerService:
     is_running: bool = True
     password: str = attrs.field(default="", repr=False, validator=at_most(4 * KIB))
     """The label ``meshd.dev/password``, as in ``Registration``."""
+
+
+@attrs.frozen
+class GatewayRoutes:
+    """What the resources of the store need from the gateway of a Docker machine."""
+
+    services: tuple[str, ...] = ()
+    """The full names of the services that it calls, and their service accounts in the same form."""
+    needs_gateway: bool = False
+    """Whether the machine of the control plane must run one, even if no container has a host."""
+
+    @property
+    def version(self) -> str:
+        """A digest of the content."""
+        return hashlib.sha256(write(self)).hexdigest()[:16]
 
 
 class ContainerCondition(StrEnum):
@@ -190,6 +210,8 @@ class EngineReport:
     """Those for which ``statuses`` has no room."""
     omitted: int = 0
     """The number of containers whose statuses do not fit into the report."""
+    routes: str = attrs.field(default="", validator=at_most(64))
+    """The last ``GatewayRoutes.version`` for which the agent has done all that it can; "" if it asks for none."""
 
     @cached_property
     def all_statuses(self) -> tuple[ContainerStatus, ...]:

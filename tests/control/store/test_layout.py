@@ -11,7 +11,14 @@ from hypothesis import strategies as st
 
 from meshd.control.api.requests import Refusal
 from meshd.control.store.layout import Layout
-from meshd.protocol.messages.operator import ChangeRequest, ObjectName, ObjectsRequest, RollbackRequest
+from meshd.protocol.messages.operator import (
+    ChangeRequest,
+    ObjectName,
+    ObjectsRequest,
+    RollbackRequest,
+    SentText,
+    WaitRequest,
+)
 from tests.support.builders.resources import resource
 from tests.support.mesh.shop import open_shop
 
@@ -109,6 +116,8 @@ async def test_a_later_file_wins_and_the_copy_is_reported(mesh, open_shop, appli
     assert await shop.said() == "mine"
     assert "`meshd delete VirtualService reviews -n default --force`" in messages_of(shop)
 
+    assert (await shop.ask("wait", WaitRequest(seconds=5, texts=(SentText("a.yaml", route("mine")),))))["done"]
+
     names = (ObjectName("VirtualService", "reviews", "default"),)
     assert (await shop.ask("delete", ChangeRequest(objects=names)))["code"] == "refused"
     await shop.ask("delete", ChangeRequest(objects=names, force=True))
@@ -137,6 +146,19 @@ async def test_a_rollback_passes_files_whose_resources_are_the_same(mesh, open_s
     await write(shop, "b.yaml", f"# A comment.\n{strict}")
     assert (await shop.ask("rollback", RollbackRequest(first)))["version"] == first
     assert [path.name for path in shop.store.iterdir()] == ["b.yaml"]
+
+
+@pytest.mark.parametrize("keeps_copy", [False, True])
+async def test_a_rollback_passes_a_resource_that_has_moved_to_a_file(mesh, open_shop, applied, keeps_copy):
+    shop = await open_shop(mesh, applied=applied)
+    first = (await shop.apply(route("hello")))["version"]
+    (row,) = (await shop.ask("objects", ObjectsRequest("vs", texts=True)))["objects"]
+    await write(shop, "a.yaml", row["text"])
+    if not keeps_copy:
+        await shop.ask("delete", ChangeRequest(objects=(ObjectName("vs", "reviews", "default"),), force=True))
+    await shop.apply(DENY)
+    assert (await shop.ask("rollback", RollbackRequest()))["version"] == first
+    assert len(list(applied.rglob("*.yaml"))) == keeps_copy
 
 
 async def test_a_store_stays_the_same_when_it_gets_the_directory(mesh, open_shop, applied):

@@ -159,10 +159,18 @@ class RunningControl:
         self.docker, features = None, ()
         if "docker" in FEATURES:
             from meshd.features.docker.api import DockerApi
+            from meshd.features.docker.routes import PublishedRoutes
 
             machine_of = self.workloads.machine_of
             self.docker = DockerApi(
-                self.authority, self.tokens, self.audit, machine_of, ("docker-*",), lambda *_: None, None
+                self.authority,
+                self.tokens,
+                self.audit,
+                machine_of,
+                ("docker-*",),
+                lambda *_: None,
+                None,
+                PublishedRoutes(self.publisher),
             )
             features = (FeatureParts(routes=self.docker.routes),)
         joining = NodeAttestation(

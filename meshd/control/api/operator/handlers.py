@@ -367,6 +367,7 @@ def _change_api(context: ApiContext, version_of: Callable[[Node], str]) -> Chang
         network=context.network,
         store_problem=context.store_problem,
         findings=context.findings.current_findings,
+        others=lambda: (row for feature in context.features for row in feature.waiting()),
     )
     waiter = RolloutWaiter(context.changer, context.nodes, version_of, context.publisher, facts)
     return ChangeApi(context.changer, waiter, context.guards)

@@ -24,16 +24,19 @@ from meshd.config.documents.publish import (
     https_problem,
     is_public_name,
     resources_text,
+    route_host,
     route_resources,
     wants_https,
     www_alias,
 )
 from meshd.config.documents.source import Entry, Hold, read_entries
 from meshd.config.kinds.problems import Level
+from meshd.config.kinds.registry import NETWORKING
 from meshd.config.model.findings import HELD_BACK, Finding
 from meshd.config.model.hosts import GATEWAY_NAMESPACE, covers, is_ip, is_wildcard, service_host
-from meshd.config.yaml.document import HOST_LABEL_FILE, Origin
+from meshd.config.yaml.document import HOST_LABEL_FILE, Document, Key, Origin
 from meshd.config.yaml.loader import Loader
+from meshd.config.yaml.namespaces import is_published_name
 from meshd.control.health.lines import report
 from meshd.control.sources.sidecars.claims import Claim, parse_sites
 from meshd.control.sources.sidecars.passwords import (
@@ -90,6 +93,8 @@ class PublishedSites:
     """That of the store."""
     hold_sources: list[Callable[[Iterable[float]], Hold | None]] = attrs.field(factory=list, init=False)
     """They get the times of the hosts that are about to get their first route, and may know a hold before the store."""
+    _applied_hosts: dict[Key, frozenset[str]] = attrs.field(factory=dict, init=False)
+    """The hosts of each Gateway that ``meshd publish`` has written. No label takes them."""
     _served: set[str] = attrs.field(factory=set, init=False)
     findings: tuple[Finding, ...] = attrs.field(default=(), init=False)
     """The errors about the hosts that are held back."""
@@ -107,6 +112,17 @@ class PublishedSites:
     _www_hosts: set[str] = attrs.field(factory=set, init=False)
     _www_problems: set[str] = attrs.field(factory=set, init=False)
     _entries: tuple[Entry, ...] = attrs.field(default=(), init=False)
+
+    def follow_store(self, changed: Mapping[Key, Sequence[Document]]) -> bool:
+        """Take the changed resources of the store. Return whether they change the hosts that labels can have."""
+        before = dict(self._applied_hosts)
+        for key, documents in changed.items():
+            if key.kind == "Gateway" and key.group == NETWORKING and is_published_name(key.namespace, key.name):
+                servers = [server for each in documents if each.is_applied for server in each.resource.servers]
+                self._applied_hosts[key] = frozenset(host for server in servers for host in server.hosts)
+                if not servers:
+                    del self._applied_hosts[key]
+        return self._applied_hosts != before
 
     def entries(self, workloads: Iterable[Workload]) -> tuple[Entry, ...]:
         """The resources for these workloads."""
@@ -166,6 +182,8 @@ class PublishedSites:
             return f'{label.redirect_www!r} is neither "true" nor "false"'
         if not alias:
             return "only a DNS name such as example.com can have one"
+        if self._applied_problem(Site(alias)):
+            return f"`meshd publish` has published {alias}"
         for owner in self._owners.values():
             # No node agent has seen the alias in a label, so it must not take requests from another project.
             is_foreign = owner.namespace != label.namespace and covers(owner.site.host, alias)
@@ -264,7 +282,10 @@ class PublishedSites:
         refused = []
         for label in labels:
             site, first = label.site, first_labels.get(label.site.host, label)
-            if problem := self._problems[site] or self._scheme_problem(label, first):
+            if problem := self._applied_problem(site):
+                if label.port:
+                    self._refusals.add(f"{label.location} of {label.service}: {problem}")
+            elif problem := self._problems[site] or self._scheme_problem(label, first):
                 refused.append(label)
                 if label.port:
                     self._refusals.add(f"{label.location} of {label.service}: {problem}")
@@ -299,6 +320,12 @@ class PublishedSites:
 
     def _wants_https(self, site: Site) -> bool:
         return wants_https(site, has_acme=self.has_acme)
+
+    def _applied_problem(self, site: Site) -> str:
+        if not any(site.host in hosts or route_host(site) in hosts for hosts in self._applied_hosts.values()):
+            return ""
+        subject = "this host" if route_host(site) == site.host else "the names without a dot"
+        return f"`meshd publish` has {subject}: add this site with that command too, or run `meshd unpublish`"
 
     def _scheme_problem(self, label: _Label, first: _Label) -> str:
         is_inherited = label.site.https is None and label.namespace == first.namespace

@@ -13,11 +13,11 @@ import attrs
 import trio
 
 from meshd.children import RestartBackoff
-from meshd.config.model.hosts import GATEWAY_NAMESPACE
+from meshd.config.model.hosts import GATEWAY_NAMESPACE, service_host
 from meshd.errors import MeshdError
 from meshd.features.docker.capture import proxies
 from meshd.features.docker.capture.addresses import address_choices
-from meshd.features.docker.capture.containers import AGENT_LABEL, OWNER, Container, Summary
+from meshd.features.docker.capture.containers import AGENT_LABEL, OWNER, Container, ContainerWorkload, Summary
 from meshd.features.docker.capture.engine import DockerEngine, EngineError
 from meshd.features.docker.capture.messages import GATEWAY_PORTS, GATEWAY_TUNNEL_PORT, ContainerState, ProxyPlan
 from meshd.features.docker.capture.placement import STOP_TIMEOUT
@@ -26,6 +26,7 @@ from meshd.features.docker.capture.settings import DockerSettings
 from meshd.features.docker.capture.sidecar import MAX_RETRY_DELAY, CapturedContainer
 from meshd.net.address import Address, is_wildcard_host
 from meshd.net.handover import BoundSocket
+from meshd.protocol.messages.docker import DOCKER_GATEWAY
 
 NAME: Final = "istio-ingressgateway"
 BINDING_OPTION: Final = "com.docker.network.bridge.host_binding_ipv4"
@@ -70,6 +71,11 @@ def published_host(network: Summary) -> str:
     return "0.0.0.0" if is_wildcard_host(host) else host  # noqa: S104 - without a host, Docker would also publish IPv6
 
 
+def _is_called(workload: ContainerWorkload, services: Collection[str]) -> bool:
+    names = (workload.service, workload.service_account)
+    return bool(workload.sites) or any(service_host(name, workload.namespace) in services for name in names)
+
+
 async def remove_gateway(engine: DockerEngine, name: str) -> None:
     """Remove a gateway and its network."""
     if (present := await engine.inspect(name)) is not None and OWNER in present.labels:
@@ -94,6 +100,8 @@ class DockerGateway:
     _container: Container | None = attrs.field(default=None, init=False)
     _networks: frozenset[str] | None = attrs.field(default=None, init=False)
     """The networks of the published containers that run. None: no container is published."""
+    _joined: frozenset[str] | None = attrs.field(default=None, init=False)
+    """The last value of ``_networks`` that its container has followed."""
     _fixed_addresses: Mapping[str, frozenset[str]] = attrs.field(factory=dict, init=False)
     _changed: trio.Event = attrs.field(factory=trio.Event, init=False)
 
@@ -105,6 +113,13 @@ class DockerGateway:
         """Its container, if it runs and takes tunnels."""
         return self._container if self.settings.tunnel_address else None
 
+    @property
+    def is_settled(self) -> bool:
+        """Whether it serves in all its networks, is not needed, or has a problem that the report names."""
+        if self._networks is None or self.problem:
+            return True
+        return self._container is not None and self._link.is_serving and self._joined == self._networks
+
     def avoid(self, addresses: Mapping[str, frozenset[str]]) -> None:
         """Leave these addresses of each network to the containers that ask for them."""
         if addresses != self._fixed_addresses:
@@ -112,12 +127,24 @@ class DockerGateway:
             self._changed.set()
 
     def update(
-        self, containers: Iterable[CapturedContainer], bridges: Collection[str] = (), *, is_needed: bool
+        self,
+        containers: Iterable[CapturedContainer],
+        bridges: Collection[str] = (),
+        services: Collection[str] = (),
+        *,
+        is_needed: bool,
     ) -> None:
-        """Follow the captured containers. ``is_needed``: a container is published, even if it does not run now."""
+        """Follow the captured containers.
+
+        Args:
+            containers: All of them.
+            bridges: The names of the networks that are bridges.
+            services: As in ``GatewayRoutes``.
+            is_needed: Whether a host is published, even if its container does not run now.
+        """
         captured = list(containers)
         tunnels = self.settings.tunnel_address
-        called = (each for each in captured if each.workload.sites or tunnels)
+        called = (each for each in captured if tunnels or _is_called(each.workload, services))
         published = (each.container.networks for each in called if not each.has_exited)
         # In a macvlan network, the gateway takes an address of the LAN.
         needed = (name for each in published for name in each.keys() & bridges or each)
@@ -175,7 +202,7 @@ class DockerGateway:
             namespace=GATEWAY_NAMESPACE,
             service=NAME,
             service_account=NAME,
-            labels=(("istio", "ingressgateway"),),
+            labels=(("istio", "ingressgateway"), DOCKER_GATEWAY),
             public_ports=tuple((port, ports[inner]) for port, inner in GATEWAY_PORTS.items() if ports[inner]),
             tunnel_address=settings.tunnel_address,
         )
@@ -224,7 +251,7 @@ class DockerGateway:
             nursery.cancel_scope.cancel()
 
         self.context.keep_log(container.id, self.name, f"{NAME}.{GATEWAY_NAMESPACE}")
-        self._link = ProxyLink(self.context, sockets=self._ipv6_sockets)
+        self._link = ProxyLink(self.context, self.on_change, self._ipv6_sockets)
         async with trio.open_nursery() as nursery:
             try:
                 await nursery.start(self._link.serve, container)
@@ -257,6 +284,7 @@ class DockerGateway:
                 # The other projects stay published, and the next full pass tries it again.
                 problem = f"the gateway cannot join the network {name}: {error}"
         self._container, self.problem = await self._inspect(identifier), problem
+        self._joined = wanted
         self.on_change()
 
     async def _join(self, identifier: str, name: str) -> None:

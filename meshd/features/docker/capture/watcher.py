@@ -67,6 +67,7 @@ from meshd.protocol.messages.docker import (
     MAX_REPORTED_PROBLEMS,
     ContainerProblem,
     EngineReport,
+    GatewayRoutes,
     problem_lines,
 )
 from meshd.units import SECONDS
@@ -102,6 +103,8 @@ class EngineWatcher:
     history: NameHistory = NameHistory()
     save_history: Callable[[NameHistory], None] = lambda _history: None
     """Gets each new value for the next agent, in a thread."""
+    routes: GatewayRoutes = GatewayRoutes()
+    """The last ones from the control plane. ``set_routes`` changes them."""
     report: EngineReport = attrs.field(factory=EngineReport, init=False)
     reported: trio.Event = attrs.field(factory=trio.Event, init=False)
     """Set and replaced when ``report`` has changed."""
@@ -157,6 +160,11 @@ class EngineWatcher:
     @property
     def _kernel(self) -> Kernel:
         return self.context.kernel
+
+    def set_routes(self, routes: GatewayRoutes) -> None:
+        """Start or remove the gateway, and let it join the networks of these services."""
+        self.routes = routes
+        self._publish()
 
     async def hold(self) -> None:
         """Hold all containers that start from now on. The engine need not run yet.
@@ -525,7 +533,10 @@ class EngineWatcher:
     @property
     def _needs_gateway(self) -> bool:
         """The gateway at the other end of the tunnels publishes the hosts of a machine behind NAT."""
-        return bool(self.settings.tunnel_address) or (self._plan.needs_gateway and not self.settings.tunnel_machine)
+        # Beside a control plane outside Docker, its own gateway has the ports.
+        has_routes = self.routes.needs_gateway and self.settings.local_control is not None
+        has_hosts = self._plan.needs_gateway or has_routes
+        return bool(self.settings.tunnel_address) or (has_hosts and not self.settings.tunnel_machine)
 
     def _publish(self) -> None:
         """Send the present state to all proxies, and update the report."""
@@ -541,7 +552,8 @@ class EngineWatcher:
             # Each sidecar gets all containers, so this work grows with the square of their number.
             for each in captured if self._published != before else ():
                 each.publish(captured, self._plan.bridges, self._plan.history, gateway)
-            self._gateway.update(captured, self._plan.bridges, is_needed=self._needs_gateway)
+            services = frozenset(self.routes.services)
+            self._gateway.update(captured, self._plan.bridges, services, is_needed=self._needs_gateway)
         self._update_report()
 
     def _update_report(self) -> None:
@@ -560,6 +572,7 @@ class EngineWatcher:
             notes=_limited((*self._engine_notes, *(each.text for each in self._notes if not each.is_warning))),
             outsiders=self._find_outsiders(),
             services=self._plan.services,
+            routes=self.routes.version if self._gateway.is_settled else self.report.routes,
         ).with_statuses(statuses)
         names = sorted(each.name for each in self._plan.members.values() if each.pid)
         names += [self._gateway.name] if self._needs_gateway else []

@@ -44,7 +44,9 @@ from meshd.protocol.messages.docker import (
     MAX_STATUSES,
     REPORT_INTERVAL,
     REPORT_PATH,
+    ROUTES_PATH,
     TUNNEL_MACHINE,
+    GatewayRoutes,
     ProxyTokenRequest,
     fit_report,
 )
@@ -56,6 +58,7 @@ logger = logging.getLogger(__name__)
 
 MOUNTS: Final = Path("/proc/self/mountinfo")
 MOVED_FILE: Final = "docker-ports.json"
+ROUTES_FILE: Final = "docker-routes.json"
 JOIN_TIMEOUT: Final = 30 * SECONDS
 CONNECT_TIMEOUT: Final = 5 * SECONDS
 STOP_TIMEOUT: Final = 8 * SECONDS
@@ -131,6 +134,7 @@ class DockerAgent:
                 deps.wall_clock,
                 history=self._load_history(),
                 save_history=self._save_history,
+                routes=self._load_routes(),
             )
             # The watcher reports a refusal. The agent continues, so that `meshd check` shows it, too.
             if not await _is_refused(engine, ENGINE_TIMEOUT if container is None else REQUEST_TIMEOUT):
@@ -141,6 +145,7 @@ class DockerAgent:
                 await nursery.start(logs.run)
                 nursery.start_soon(self._watch, watcher)
                 nursery.start_soon(run_job, self._send_reports, watcher, logs)
+                nursery.start_soon(run_job, self._follow_routes, watcher)
                 await self._run_node_agent(network, attrs.evolve(deps, on_ready=lambda: None))
 
     @property
@@ -173,6 +178,25 @@ class DockerAgent:
         put_newest(self._moved, sidecar, port, MAX_STATUSES)
         with suppress(MeshdError, OSError):
             files.write(self._state / MOVED_FILE, write(_MovedSidecars(tuple(self._moved.items()))))
+
+    def _load_routes(self) -> GatewayRoutes:
+        """With them, the gateway keeps running while the control plane is down."""
+        with suppress(MeshdError, OSError):
+            data = files.read(self._state / ROUTES_FILE) or b"{}"
+            return read(GatewayRoutes, data, limit=files.MAX_FILE_SIZE, lenient=True)
+        return GatewayRoutes()
+
+    async def _follow_routes(self, watcher: EngineWatcher) -> None:
+        while True:
+            try:
+                agent = await self._joined_agent()
+                if data := await agent.request(b"GET", f"{ROUTES_PATH}?version={watcher.routes.version}", b""):
+                    watcher.set_routes(read(GatewayRoutes, data, limit=files.MAX_FILE_SIZE, lenient=True))
+                    await trio.to_thread.run_sync(files.write, self._state / ROUTES_FILE, data)
+                await trio.sleep(POLL_INTERVAL)
+            except (MeshdError, OSError):
+                # The node agent logs the problems of its link and of its state directory.
+                await trio.sleep(REPORT_RETRY_DELAY)
 
     async def _watch(self, watcher: EngineWatcher) -> None:
         with self._watching:

@@ -8,13 +8,15 @@ import attrs
 import pytest
 import yaml
 
-from meshd.config.documents.source import Hold
+from meshd.config.documents.source import Hold, read_entries
 from meshd.config.documents.text import as_object
+from meshd.config.yaml.loader import Loader
 from meshd.config.yaml.writer import to_yaml
 from meshd.control.sources.sidecars.claims import Claim, parse_sites
 from meshd.control.sources.sidecars.sites import PublishedSites
 from meshd.control.sources.sidecars.workloads import documents
 from meshd.protocol.messages.proxy import ContainerPort
+from tests.support.builders.resources import resource
 from tests.support.builders.workloads import container, endpoints, servers
 
 
@@ -236,3 +238,26 @@ def test_a_new_host_is_held_back_while_a_protection_is_unreadable():
     sites.hold = None
     assert servers(sites, *containers) == {"http": ("new.test", "old.test", "unreported.test")}
     assert not sites.findings
+
+
+@pytest.mark.parametrize(("published", "label"), [("shop.test", "shop.test/api"), ("*", "shop")])
+def test_a_label_takes_no_host_of_the_command(published, label):
+    server = f"{{port: {{number: 80, name: http, protocol: HTTP}}, hosts: ['{published}']}}"
+    text = resource("Gateway", "published-a", f"{{selector: {{istio: ingressgateway}}, servers: [{server}]}}")
+    (entry,) = read_entries(Loader(namespace="istio-system", applied=""), text, "a.yaml")
+    sites, shop = PublishedSites(allow_all), container("shop", label, "blog.test")
+
+    def hosts():
+        return {
+            host
+            for each in sites.entries([shop])
+            if each.key.kind == "VirtualService"
+            for host in each.document.resource.hosts
+        }
+
+    assert sites.follow_store({entry.key: [entry.document]})
+    assert hosts() == {"blog.test"}
+    (line,) = sites.check()
+    assert "`meshd publish` has" in line.details[0]
+    assert sites.follow_store({entry.key: []})
+    assert hosts() == {"blog.test", published}
