@@ -82,6 +82,21 @@ def test_a_site_needs_no_label_and_keeps_its_host(server):
     server.run("docker compose rm --stop --force blog")
 
 
+def test_a_certificate_needs_no_file_at_the_gateway(server):
+    subject = "-subj /CN=own.test -addext subjectAltName=DNS:own.test -addext basicConstraints=CA:FALSE"
+    server.run(f"openssl req -x509 -newkey rsa:2048 -noenc -keyout own.key -out own.crt {subject}")
+    publish = f"{LAPTOP} publish shop own.test -n store --cert own.crt --key own.key"
+    assert "PRIVATE" not in server.run(f"{publish} --dry-run 2>&1")
+    server.run(publish)
+    assert server.run(f"{CURL} --cacert own.crt --user anna:a-long-password https://own.test/") == "shop\n"
+    server.run(f"{LAPTOP} unpublish own.test")
+    assert "published" not in server.run(f"{LAPTOP} get secrets -A")
+
+    closed = server.attempt(f"{LAPTOP} publish shop http://other.test:9000 -n store")
+    assert (closed.returncode, "no client reaches port 9000" in closed.stderr) == (1, True), closed.stderr
+    server.run(f"{LAPTOP} unpublish other.test")
+
+
 def test_a_backup_has_what_commands_wrote(server):
     server.run(f"{LAPTOP} apply -f -", resource("AuthorizationPolicy", "nobody", "{}"))
     before = server.run(f"{MESHD} get -A AuthorizationPolicy,Password,PeerAuthentication")

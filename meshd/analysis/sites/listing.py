@@ -109,5 +109,5 @@ def _certificate_text(site: Site, local_hosts: Collection[str]) -> str:
     if not site.https:
         return ""
     if site.server.files is not None:
-        return site.server.files.certificate
+        return site.server.files.certificate or f"Secret {site.server.files.secret}"
     return LOCAL_ISSUER if site.host in local_hosts else "ACME"

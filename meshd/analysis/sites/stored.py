@@ -63,6 +63,8 @@ class StoredSites:
             files = None
             if tls.get("serverCertificate"):
                 files = CertificateFiles(tls["serverCertificate"], tls.get("privateKey", ""))
+            elif tls.get("credentialName"):
+                files = CertificateFiles("", "", tls["credentialName"])
             port = 0 if number == (HTTPS_PORT if tls else HTTP_PORT) else number
             return attrs.evolve(site, https=bool(tls), server=Server(port, files=files))
         return attrs.evolve(site, https=False)

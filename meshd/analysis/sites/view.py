@@ -11,6 +11,7 @@ from meshd.analysis.sites.stored import ROUTING_KINDS, StoredSites
 from meshd.certs.local.trust import LOCAL_ISSUER
 from meshd.config.documents.publish import INGRESS_SELECTOR, Site
 from meshd.config.model.discovery.services import Service
+from meshd.config.model.hosts import GATEWAY_NAMESPACE
 from meshd.protocol.messages.health import ERROR, WARNING
 from meshd.protocol.messages.operator import InstanceSummary, ObjectRow
 from meshd.protocol.messages.proxy import CertificateStatus, NodesResponse, NodeStatus
@@ -130,5 +131,7 @@ def _served_certificate(site: Site, statuses: Iterable[CertificateStatus]) -> di
 def _is_certificate_of(site: Site, status: CertificateStatus) -> bool:
     if site.server.files is None:
         return bool(status.automatic) and site.host in status.hosts
+    if site.server.files.secret:
+        return status.name == f"Secret {GATEWAY_NAMESPACE}/{site.server.files.secret}"
     # Sites can share a file that is valid for only some of them.
     return status.name.startswith(f"file {site.server.files.certificate} of ") and site.host in status.hosts

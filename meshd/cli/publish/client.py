@@ -52,7 +52,7 @@ from meshd.protocol.messages.operator import (
     WaitResponse,
 )
 from meshd.protocol.messages.problems import ApplicationFault
-from meshd.protocol.messages.proxy import NodesResponse
+from meshd.protocol.messages.proxy import GatewayNode, NodesResponse
 from meshd.text import first_names, printable
 from meshd.unknown import Unknown, UnknownResult
 
@@ -69,14 +69,19 @@ def read_site(text: str) -> tuple[Site, int]:
         raise typer.BadParameter(error.message, param_hint="HOST") from error
 
 
-def read_certificate(certificate: Path, key: Path | None, hosts: Sequence[str], *, force: bool) -> CertificateFiles:
-    """Check the files for these hosts. With ``force``, they may exist only on the machine of the gateway."""
+def read_certificate(
+    certificate: Path, key: Path | None, hosts: Sequence[str], *, force: bool
+) -> tuple[CertificateFiles, tuple[str, str] | None]:
+    """Check the files for these hosts, and return their paths and their content.
+
+    With ``force``, they may exist only on the machine of the gateway.
+    """
     # The library for certificates is large.
     from meshd.cli.publish.files import SiteCertificate, certificate_files
 
     try:
         if force and not os.access(certificate.expanduser(), os.R_OK):
-            return certificate_files(certificate, key)
+            return certificate_files(certificate, key), None
         checked = SiteCertificate.read(certificate, key, wall_clock())
     except ConfigError as error:
         hint = "; if only the gateway can read it, add --force" if isinstance(error.__cause__, OSError) else ""
@@ -86,7 +91,7 @@ def read_certificate(certificate: Path, key: Path | None, hosts: Sequence[str], 
             raise MeshdError(problem)
     for warning in checked.warnings(wall_clock()):
         print_message(printable(warning))
-    return checked.files
+    return checked.files, (checked.served.chain, checked.served.key)
 
 
 def list_sites(control: str, output: str) -> None:
@@ -132,10 +137,11 @@ class Change:
             for each in KINDS
         ]
         rows = [row for response in responses for row in response.objects]
-        listen_ports = listen_ports_of(send_request(control, NodesResponse, "nodes"))
-        planner = Planner(
-            rows, responses[0].acme, force, responses[0].root_namespace or GATEWAY_NAMESPACE, listen_ports
-        )
+        nodes, first = send_request(control, NodesResponse, "nodes"), responses[0]
+        has_agent = any(node.kind == "agent" for node in nodes.nodes)
+        is_compose = first.has_applied and has_agent and all(map(_is_in_docker, nodes.gateways))
+        root_namespace = first.root_namespace or GATEWAY_NAMESPACE
+        planner = Planner(rows, first.acme, force, root_namespace, listen_ports_of(nodes), is_compose)
         return cls(control, planner, responses[0].version, dry_run)
 
     def send(self, plan: Plan) -> str:
@@ -148,7 +154,7 @@ class Change:
         if plan.site is not None:
             # A redirect ends before its Gateway loses the host, or the change would have a finding.
             requests.reverse()
-        requests.append(("delete", ChangeRequest(objects=plan.unused_gateways, missing=True)))
+        requests.append(("delete", ChangeRequest(objects=plan.unused, missing=True)))
         for path, request in requests:
             if not (request.texts or request.objects):
                 continue
@@ -167,7 +173,10 @@ class Change:
                 print_message(f"this would also delete {each.kind} {each.namespace}/{each.name}")
         elif self.dry_run and plan.site is not None:
             # The output is a file for `meshd apply`.
-            print(resources_text(plan.writes), end="")
+            printed = [each for each in plan.writes if each["kind"] != "Secret"]
+            print(resources_text(printed), end="")
+            if len(printed) < len(plan.writes):
+                print_message("this would also write the Secret of credentialName, which is not printed")
             # A dry run has deleted nothing, so the control plane still analyzes these resources.
             deleted = {f"{each.kind.partition('.')[0]} {each.namespace}/{each.name}" for each in plan.deletions}
             findings = findings_of([each for each in response.findings if each.origin not in deleted])
@@ -176,7 +185,7 @@ class Change:
             if any(each.problem for each in response.changes) or any(each.level == "Error" for each in findings):
                 raise typer.Exit(NOT_DONE)
         else:
-            if plan.site is not None and (request.objects or plan.unused_gateways):
+            if plan.site is not None and (request.objects or plan.unused):
                 # The Gateway has the host without routes only until the next request.
                 findings_left = tuple(each for each in response.findings if each.code != _HOST_WITHOUT_ROUTES)
                 response = attrs.evolve(response, findings=findings_left)
@@ -247,8 +256,11 @@ def _file_problems(nodes: NodesResponse, files: CertificateFiles) -> Iterator[st
 
 
 def _has_docker_gateway(control: str) -> bool:
-    gateways = send_request(control, NodesResponse, "nodes").gateways
-    return any("=".join(DOCKER_GATEWAY) in gateway.labels for gateway in gateways)
+    return any(map(_is_in_docker, send_request(control, NodesResponse, "nodes").gateways))
+
+
+def _is_in_docker(gateway: GatewayNode) -> bool:
+    return "=".join(DOCKER_GATEWAY) in gateway.labels
 
 
 def _no_gateway(change: Change) -> str:

@@ -93,7 +93,7 @@ class SiteFlags(NamedTuple):
             metavar="FILE",
             readable=False,
             help="Serve HTTPS with this certificate and its intermediates (PEM). The gateway reads the file, and "
-            "reloads it after a change.",
+            "reloads it after a change. In Compose, the control plane stores a copy instead.",
         ),
     ] = None
     key: Annotated[
@@ -118,11 +118,21 @@ class SiteFlags(NamedTuple):
             host_header = self.host_header and parse_host_header(self.host_header)
         except ConfigError as error:
             raise typer.BadParameter(error.message, param_hint="--host-header") from error
-        files = None
+        files = content = None
         if self.cert:
             alias = www_alias(site.host) if self.redirect_www else ""
-            files = read_certificate(self.cert, self.key, [site.host, alias] if alias else [site.host], force=force)
-        return SiteOptions(port, self.redirect_www, self.strip_prefix, host_header, files, self.no_cert, drops_password)
+            hosts = [site.host, alias] if alias else [site.host]
+            files, content = read_certificate(self.cert, self.key, hosts, force=force)
+        return SiteOptions(
+            port,
+            self.redirect_www,
+            self.strip_prefix,
+            host_header,
+            files,
+            self.no_cert,
+            drops_password,
+            content=content,
+        )
 
 
 @expand_flag_groups

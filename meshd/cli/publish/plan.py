@@ -8,6 +8,7 @@ If these sites no longer give the same resources, somebody has edited them, and 
 
 from __future__ import annotations
 
+import hashlib
 import json
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
@@ -82,6 +83,8 @@ class SiteOptions:
     strip_prefix: bool | None = None
     host_header: str | None = None
     files: CertificateFiles | None = None
+    content: tuple[str, str] | None = attrs.field(default=None, repr=False, kw_only=True)
+    """The certificate and the key in these files; None if only the gateway can read them."""
     drops_files: bool = False
     """Whether the host returns to an automatic certificate."""
     drops_password: bool = False
@@ -101,7 +104,7 @@ class Plan:
     notes: tuple[str, ...] = ()
     alias: str = ""
     """The host that redirects to the site."""
-    unused_gateways: tuple[ObjectName, ...] = ()
+    unused: tuple[ObjectName, ...] = ()
     """What to delete after the ``writes``, which no longer refer to it."""
 
 
@@ -161,6 +164,8 @@ class Planner:
     """Where passwords belong: a Gateway selects the gateways of all namespaces, but a Password does so only from there."""
     listen_ports: Mapping[int, int] = attrs.field(factory=dict)
     """The real ports of the gateway, as ``PortChoice`` has them."""
+    stores_certificates: bool = False
+    """Whether the gateway can read no file of the user, so that a certificate must become a Secret."""
 
     @property
     def stored(self) -> StoredSites:
@@ -185,6 +190,10 @@ class Planner:
         site = self._take_stored(site, destination, routes)
         if options.files is not None:
             site = attrs.evolve(site, https=True)
+        secrets = []
+        if options.content is not None and self.stores_certificates:
+            secrets.append(_secret(site, *options.content))
+            options = attrs.evolve(options, files=CertificateFiles("", "", _secret_name(site).name))
         schemes = {each.https for each in (*routes, site) if each.host == site.host} - {None}
         ends_https = site.https is False and routes and self._stored_site(site).https
         if len(schemes) > 1 or ends_https:
@@ -204,13 +213,17 @@ class Planner:
         alias = self._choose_alias(resolved, options.redirect_www)
         if alias:
             notes += (f"{alias} redirects to {site.host}",)
-        unused = _names(site)[:1] if resolved.server.gateway else []
+        if secrets:
+            notes += ("the control plane stores the certificate and its key: repeat this command after each renewal",)
+        unused = list(filter(self._row, _names(site)[:1])) if resolved.server.gateway else []
+        if resolved.server.files != self._stored_site(site).server.files:
+            unused += self._stored_secret(site)
         resources = self._resources(routes, resolved, redirect_www=bool(alias))
         exempt = self._exempt_sites(site, routes) | ({location(site)} if options.drops_password else set())
         plan = Plan(
-            (*map(service.annotate, passwords), *_with_exemptions(resources, exempt)),
+            (*secrets, *map(service.annotate, passwords), *_with_exemptions(resources, exempt)),
             deletions=(*map(_name_of, dropped), *(() if alias else self._stored_redirect(site))),
-            unused_gateways=tuple(filter(self._row, unused)),
+            unused=tuple(unused),
             alias=alias,
             site=resolved,
             is_plain_by_choice=False in schemes,
@@ -296,7 +309,7 @@ class Planner:
             hint = f"it has published {', '.join(known)}" if known else "`meshd get vs` lists all routes"
             raise MeshdError(f"{location(site)} was not published with `meshd publish`; {hint}")
         paths = [each.path for each in routes if each.host == site.host]
-        deletions, notes = [] if routes else [*filter(self._row, _names(site))], []
+        deletions, notes = [] if routes else [*filter(self._row, _names(site)), *self._stored_secret(site)], []
         for row, owner in self.stored.passwords(site.host):
             # A password also covers the longer paths of other services.
             if not any(includes_path(owner.path, each) for each in paths):
@@ -323,6 +336,11 @@ class Planner:
     def _stored_redirect(self, site: Site) -> tuple[ObjectName, ...]:
         """The VirtualService that redirects to a site, if it exists."""
         return tuple(filter(self._row, _names(site)[2:]))
+
+    def _stored_secret(self, site: Site) -> list[ObjectName]:
+        """The Secret that this command has written for the host of a site, if it has one."""
+        files, name = self._stored_site(site).server.files, _secret_name(site)
+        return [name] if files is not None and files.secret == name.name else []
 
     def _as_stored(self, site: Site, routes: Routes) -> list[Resource]:
         """The resources for routes, with their present settings, and the present redirect of the site's host."""
@@ -549,6 +567,21 @@ def _names(site: Site) -> list[ObjectName]:
         ObjectName(f"{each['kind']}.networking.istio.io", each["metadata"]["name"], GATEWAY_NAMESPACE)
         for each in resources
     ]
+
+
+def _secret_name(site: Site) -> ObjectName:
+    # The names without a dot share their other resources, but not a certificate.
+    return ObjectName("Secret", f"{NAME}-{hashlib.sha256(site.host.encode()).hexdigest()[:16]}", GATEWAY_NAMESPACE)
+
+
+def _secret(site: Site, certificate: str, key: str) -> Resource:
+    metadata = {"name": _secret_name(site).name, "namespace": GATEWAY_NAMESPACE}
+    return {
+        "apiVersion": "v1",
+        "kind": "Secret",
+        "metadata": metadata,
+        "stringData": {"tls.crt": certificate, "tls.key": key},
+    }
 
 
 def _annotate(resource: Resource, text: str, shared_gateway: str = "") -> Resource:

@@ -44,6 +44,15 @@ class CertificateFiles:
 
     certificate: str
     key: str
+    secret: str = ""
+    """The name of a Secret with their content, in place of the paths."""
+
+    @property
+    def tls(self) -> dict[str, str]:
+        """The fields of a server that name it."""
+        if self.secret:
+            return {"credentialName": self.secret}
+        return {"serverCertificate": self.certificate, "privateKey": self.key}
 
 
 @attrs.frozen
@@ -339,7 +348,7 @@ def _gateway(name: str, namespace: str, selector: Mapping[str, str], servers: li
     annotations = {}
     if any("httpsRedirect" in server.get("tls", ()) for server in servers):
         annotations[REDIRECT_CODE_ANNOTATION] = str(HTTPStatus.PERMANENT_REDIRECT.value)
-    if any("serverCertificate" in server.get("tls", ()) for server in servers):
+    if any({"serverCertificate", "credentialName"} & set(server.get("tls", ())) for server in servers):
         # Sites may share a certificate: a browser that reuses the connection of another one gets 421, and retries.
         annotations["galley.istio.io/analyze-suppress"] = "IST0138"
     if annotations:
@@ -359,7 +368,7 @@ def _servers(sites: Mapping[str, Site], *, redirect: bool) -> list[dict[str, Any
     for number, (files, group) in enumerate(by_files.items(), start=1):
         tls = {"mode": "SIMPLE"}
         if files is not None:
-            tls |= {"serverCertificate": files.certificate, "privateKey": files.key}
+            tls |= files.tls
         servers.append(_server("https" if number == 1 else f"https-{number}", dict(group)) | {"tls": tls})
     return servers
 

@@ -195,7 +195,8 @@ class ChangeApi:
             rows = [attrs.evolve(row, is_held=f"{row.kind} {row.namespace}/{row.name}" in held) for row in rows]
         mesh = self.rollout.publisher.mesh
         root = mesh.root_namespace if isinstance(mesh, Mesh) else ""
-        return ObjectsResponse(self.changer.history.version, tuple(rows), deps.without_certificate is None, root)
+        has_acme = deps.without_certificate is None
+        return ObjectsResponse(self.changer.history.version, tuple(rows), has_acme, root, deps.has_separate_directory)
 
     async def _apply(self, body: bytes, operator: Operator) -> ChangeResponse:
         request = read(ChangeRequest, body, limit=MAX_UPLOAD_SIZE)

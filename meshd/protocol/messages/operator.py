@@ -165,6 +165,8 @@ class ObjectsResponse:
     """Whether a Gateway can have automatic certificates."""
     root_namespace: str = ""
     """The namespace whose policies apply to the whole mesh; "" before the first configuration."""
+    has_applied: bool = False
+    """Whether commands write to the directory of ``--applied``."""
 
 
 @attrs.frozen

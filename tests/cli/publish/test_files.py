@@ -29,7 +29,7 @@ def read(directory: Path, certificate: bytes, key: bytes | None) -> CertificateF
     (directory / "shop.crt").write_bytes(certificate)
     (directory / "shop.key").write_bytes(key or b"")
     key_path = None if key is None else directory / "shop.key"
-    return read_certificate(directory / "shop.crt", key_path, ["shop.example.com"], force=False)
+    return read_certificate(directory / "shop.crt", key_path, ["shop.example.com"], force=False)[0]
 
 
 @pytest.mark.parametrize(
@@ -72,6 +72,6 @@ def test_files_on_another_machine_need_force(tmp_path: Path, monkeypatch: pytest
     monkeypatch.chdir(tmp_path)
     with pytest.raises(MeshdError, match=r"cannot read a\.crt.*--force"):
         read_certificate(Path("a.crt"), None, ["a.com"], force=False)
-    assert read_certificate(Path("a.crt"), None, ["a.com"], force=True).key == str(tmp_path / "a.crt")
+    assert read_certificate(Path("a.crt"), None, ["a.com"], force=True)[0].key == str(tmp_path / "a.crt")
     with pytest.raises(MeshdError, match="path with ~"):
         read_certificate(Path("a.crt~"), None, ["a.com"], force=True)

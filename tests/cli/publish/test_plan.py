@@ -412,3 +412,22 @@ def test_errors_name_a_site_by_its_host() -> None:
     store.specs("Password")[0]["realm"] = "edited"
     with pytest.raises(MeshdError, match=r"^the Password of c\.com was changed"):
         store.unpublish("c.com")
+
+
+@pytest.mark.parametrize("ends", ["unpublish", "no-cert"])
+def test_a_stored_certificate_lasts_as_long_as_its_site_uses_it(ends: str) -> None:
+    store = Store()
+    store.stores_certificates = True
+    store.publish("shop", "a.com", files=CertificateFiles("/a.crt", "/a.key"), content=("chain", "key"))
+    store.publish("api", "a.com/api")
+    store.unpublish("a.com/api")
+    (secret,) = (each for each in store.resources.values() if each["kind"] == "Secret")
+    assert secret["stringData"] == {"tls.crt": "chain", "tls.key": "key"}
+    (gateway,) = store.specs("Gateway")
+    assert gateway["servers"][-1]["tls"] == {"mode": "SIMPLE", "credentialName": secret["metadata"]["name"]}
+
+    if ends == "unpublish":
+        store.unpublish("a.com")
+    else:
+        store.publish("shop", "a.com", drops_files=True)
+    assert secret["metadata"]["name"] not in store.text()

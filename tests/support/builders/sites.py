@@ -34,6 +34,7 @@ class Store:
         self, *, has_acme: bool = True, has_starter: bool = False, listen_ports: dict[int, int] | None = None
     ) -> None:
         self.resources: dict[tuple[str, str], dict] = {}
+        self.stores_certificates = False
         self.has_acme, self.listen_ports = has_acme, listen_ports or {}
         for resource in read_values(starter_files()["config/app.yaml"]) if has_starter else ():
             self.add(resource["kind"], resource["spec"], resource["apiVersion"], resource["metadata"]["name"])
@@ -44,7 +45,11 @@ class Store:
 
     def planner(self, *, force: bool = False) -> Planner:
         return Planner(
-            [row_of(each) for each in self.resources.values()], self.has_acme, force, listen_ports=self.listen_ports
+            [row_of(each) for each in self.resources.values()],
+            self.has_acme,
+            force,
+            listen_ports=self.listen_ports,
+            stores_certificates=self.stores_certificates,
         )
 
     def publish(
@@ -64,7 +69,7 @@ class Store:
 
     def _apply(self, plan: Plan) -> Plan:
         self.resources |= {(each["kind"], each["metadata"]["name"]): each for each in plan.writes}
-        for each in (*plan.deletions, *plan.unused_gateways):
+        for each in (*plan.deletions, *plan.unused):
             del self.resources[each.kind.partition(".")[0], each.name]
         return plan
 

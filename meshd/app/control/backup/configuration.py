@@ -115,9 +115,10 @@ class DirectoryConfiguration:
 
     async def write(self, changes: Changes, present: Files, undo_log: UndoLog) -> None:
         """Change all files, or on a full disk none."""
-        journal = undo_log.cleanup.enter_context(tempfile.TemporaryDirectory(ignore_cleanup_errors=True))
-        if self.layout.separate is not None:
-            files.ensure_directory(self.layout.separate)
+        # The container of a control plane has no writable /tmp.
+        parent = self.layout.separate and files.ensure_directory(self.layout.separate)
+        temporary = tempfile.TemporaryDirectory(prefix=".", dir=parent, ignore_cleanup_errors=True)
+        journal = undo_log.cleanup.enter_context(temporary)
         directory = WritableDirectory(self.layout, Path(journal), self.deps.work, is_revertible=True)
         # Any other file may be a link to a changed one, and must stay as it is.
         dangling = map(str, filter(has_suffix, directory.dangling_links()))
