@@ -116,7 +116,7 @@ def test_a_service_behind_nat_is_published_and_rolled_back(server):
         home.run(f"MESHD_TUNNEL_ADDRESS= MESHD_TUNNEL=true {settings} docker compose up --detach photos mesh")
         home.until(f"{LAPTOP} get services -n store", "photos")
         publish = f"{LAPTOP} publish photos http://photos.test -n store --password anna"
-        home.until(f"echo a-long-password | {publish}")
+        home.run(f"echo a-long-password | {publish}")
         home.until(f"{CURL} --user anna:a-long-password http://photos.test/", "^photos$")
         assert status(home, "photos.test") == "401"
 
