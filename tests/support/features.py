@@ -41,6 +41,7 @@ FEATURE_PARTS = {
     "docker.control": "app.control",
     "docker.api": "control",
     "docker.instances": "control",
+    "docker.routes": "control",
     "docker.cli": "cli",
 }
 

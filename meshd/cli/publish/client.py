@@ -173,10 +173,7 @@ class Change:
                 print_message(f"this would also delete {each.kind} {each.namespace}/{each.name}")
         elif self.dry_run and plan.site is not None:
             # The output is a file for `meshd apply`.
-            printed = [each for each in plan.writes if each["kind"] != "Secret"]
-            print(resources_text(printed), end="")
-            if len(printed) < len(plan.writes):
-                print_message("this would also write the Secret of credentialName, which is not printed")
+            _print_resources(plan)
             # A dry run has deleted nothing, so the control plane still analyzes these resources.
             deleted = {f"{each.kind.partition('.')[0]} {each.namespace}/{each.name}" for each in plan.deletions}
             findings = findings_of([each for each in response.findings if each.origin not in deleted])
@@ -190,6 +187,13 @@ class Change:
                 findings_left = tuple(each for each in response.findings if each.code != _HOST_WITHOUT_ROUTES)
                 response = attrs.evolve(response, findings=findings_left)
             finish_change(response, self.control, dry_run=self.dry_run, wait=False, timeout=0)
+
+
+def _print_resources(plan: Plan) -> None:
+    printed = [each for each in plan.writes if each["kind"] != "Secret"]
+    print(resources_text(printed), end="")
+    if len(printed) < len(plan.writes):
+        print_message("this would also write the Secret of credentialName, which is not printed")
 
 
 def report(change: Change, plan: Plan, destination: Destination, version: str, timeout: float) -> bool:
@@ -207,8 +211,7 @@ def report(change: Change, plan: Plan, destination: Destination, version: str, t
     progress = wait_for_version(change.control, WaitRequest(version, resources=tuple(resources)), timeout)
     bypasses, errors = _errors(change.control, plan, progress)
     problems = [*_gateway_problems(change, progress), *errors]
-    has_own_port = site.server.port and not site.server.gateway
-    if has_own_port and set(problems) - {_no_gateway(change)} and not _has_docker_gateway(change.control):
+    if set(problems) - {_no_gateway(change)} and _may_use_other_port(site, change.control):
         example = f"{'https' if site.https else 'http'}://{site.host}:PORT{site.path}"
         problems.append(f"if another program has port {site.port}, repeat this command with a free one: {example}")
     if site.https and not problems and site.server.files is None:
@@ -255,8 +258,11 @@ def _file_problems(nodes: NodesResponse, files: CertificateFiles) -> Iterator[st
             yield f"{status.name}: {status.problem}\n  -> {status.fix}"
 
 
-def _has_docker_gateway(control: str) -> bool:
-    return any(map(_is_in_docker, send_request(control, NodesResponse, "nodes").gateways))
+def _may_use_other_port(site: Site, control: str) -> bool:
+    """Whether a site has a port of its own, at a gateway that can open any port."""
+    if not site.server.port or site.server.gateway:
+        return False
+    return not any(map(_is_in_docker, send_request(control, NodesResponse, "nodes").gateways))
 
 
 def _is_in_docker(gateway: GatewayNode) -> bool:

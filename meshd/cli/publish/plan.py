@@ -190,10 +190,7 @@ class Planner:
         site = self._take_stored(site, destination, routes)
         if options.files is not None:
             site = attrs.evolve(site, https=True)
-        secrets = []
-        if options.content is not None and self.stores_certificates:
-            secrets.append(_secret(site, *options.content))
-            options = attrs.evolve(options, files=CertificateFiles("", "", _secret_name(site).name))
+        secrets, options = self._with_secret(site, options)
         schemes = {each.https for each in (*routes, site) if each.host == site.host} - {None}
         ends_https = site.https is False and routes and self._stored_site(site).https
         if len(schemes) > 1 or ends_https:
@@ -215,21 +212,32 @@ class Planner:
             notes += (f"{alias} redirects to {site.host}",)
         if secrets:
             notes += ("the control plane stores the certificate and its key: repeat this command after each renewal",)
-        unused = list(filter(self._row, _names(site)[:1])) if resolved.server.gateway else []
-        if resolved.server.files != self._stored_site(site).server.files:
-            unused += self._stored_secret(site)
         resources = self._resources(routes, resolved, redirect_www=bool(alias))
         exempt = self._exempt_sites(site, routes) | ({location(site)} if options.drops_password else set())
         plan = Plan(
             (*secrets, *map(service.annotate, passwords), *_with_exemptions(resources, exempt)),
             deletions=(*map(_name_of, dropped), *(() if alias else self._stored_redirect(site))),
-            unused=tuple(unused),
+            unused=tuple(self._unused(resolved)),
             alias=alias,
             site=resolved,
             is_plain_by_choice=False in schemes,
             notes=notes,
         )
         return attrs.evolve(plan, notes=(*notes, *_coverage_notes(self._coverage_after(plan), site, service)))
+
+    def _with_secret(self, site: Site, options: SiteOptions) -> tuple[list[Resource], SiteOptions]:
+        """The Secret that replaces the files of a certificate, if one is needed, and the options that name it."""
+        if options.content is None or not self.stores_certificates:
+            return [], options
+        files = CertificateFiles("", "", _secret_name(site).name)
+        return [_secret(site, *options.content)], attrs.evolve(options, files=files)
+
+    def _unused(self, site: Site) -> Iterator[ObjectName]:
+        """The resources that a site no longer needs with its new server."""
+        if site.server.gateway:
+            yield from filter(self._row, _names(site)[:1])
+        if site.server.files != self._stored_site(site).server.files:
+            yield from self._stored_secret(site)
 
     def _take_stored(self, site: Site, destination: Destination, routes: Routes) -> Site:
         """Remove the earlier version of a site from ``routes``. The result has its scheme, unless it has its own."""

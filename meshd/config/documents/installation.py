@@ -51,15 +51,18 @@ def choose_settings(
     wrong_namespace = f"the IstioOperator is not in the root namespace: move it to {NAMESPACE}"
     findings = [_unused_finding(each, wrong_namespace) for each in with_settings if not is_for_mesh(each)]
     if written := [each for each in for_mesh if not each.is_applied]:
-        reason = f"your file has the settings of the mesh ({written[0].origin}): put them there"
-        findings += (_unused_finding(each, reason) for each in for_mesh if each.is_applied)
+        findings += (_applied_finding(each, written[0]) for each in (*for_mesh, config_map) if each and each.is_applied)
         for_mesh = written
         if config_map is not None and config_map.is_applied:
-            problem = warning((), f"these settings have no effect, because {reason}", code=KIND_NOT_SUPPORTED)
-            findings.append(problem_finding(problem, config_map))
             has_config_map, config_map = False, None
     if has_config_map and not _is_networks_file(config_map):
         return None, (*findings, *(_overridden_finding(each, config_map) for each in for_mesh))
+    return _choose_operator(for_mesh, config_map, findings)
+
+
+def _choose_operator(
+    for_mesh: list[Document], config_map: Document | None, findings: list[Finding]
+) -> tuple[Document | None, tuple[Finding, ...]]:
     different = list(
         {json.dumps(written_settings(each), sort_keys=True, default=str): each for each in for_mesh}.values()
     )
@@ -109,6 +112,11 @@ def _settings_path(operator: Document) -> Path:
 def _unused_finding(operator: Document, reason: str) -> Finding:
     message = f"these settings have no effect, because {reason}"
     return problem_finding(warning(_settings_path(operator), message, code=KIND_NOT_SUPPORTED), operator)
+
+
+def _applied_finding(applied: Document, written: Document) -> Finding:
+    message = f"these settings have no effect, because your file has the settings ({written.origin}): put them there"
+    return problem_finding(warning((), message, code=KIND_NOT_SUPPORTED), applied)
 
 
 def _overridden_finding(operator: Document, config_map: Document | None) -> Finding:

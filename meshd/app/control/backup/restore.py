@@ -191,6 +191,12 @@ class Restore:
             unreadable = {name: reason for name, reason in unreadable.items() if _is_separate(store, name)}
             if not changes:
                 return {}, []
+        return await self._check_changes(store, changes, present, unreadable)
+
+    async def _check_changes(
+        self, store: Configuration, changes: Changes, present: Files, unreadable: Mapping[str, str]
+    ) -> tuple[Changes, list[str]]:
+        """Note the conflicts. Return the changes that the store accepts now, and the names of the others."""
         if unreadable:
             reasons = first_names((f"{name} ({reason})" for name, reason in unreadable.items()), MAX_LISTED_NAMES)
             raise ConfigError(
