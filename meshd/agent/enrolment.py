@@ -5,13 +5,16 @@ authenticates the control plane with the configured roots, or with a pin of its 
 connection. Every new certificate is checked before its use: it must belong to our key, have a chain to the roots in
 the response, contain the expected identity, and be valid now. Then it is stored, and replaces the old one by one
 assignment. Connections with the old certificate stay open.
+
+A join token works once. So after the expiry, such a machine proves itself with its last key (``returns.py``).
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import closing
+from functools import partial
 
 import attrs
 import trio
@@ -43,6 +46,7 @@ from meshd.errors import (
     DeadlineExceeded,
     IdentityError,
     LinkFault,
+    MeshdError,
     ProtocolError,
     StartError,
     TlsAlert,
@@ -51,11 +55,13 @@ from meshd.errors import (
 from meshd.net import clock_jumps
 from meshd.net.address import Address
 from meshd.protocol.messages.proxy import BundleResponse, CertificateRequest, CertificateResponse, read, write
+from meshd.protocol.messages.returns import MAY_RETURN_HEADER, PROOF_HEADER, ReturnProof, signed_text
 
 log = logging.getLogger(__name__)
 
 
 NO_TRUST = "the control plane cannot be authenticated: use --trust-bundle FILE or --ca-hash sha256:…"
+JOIN_TOKEN_PREFIX = "meshd1."  # noqa: S105 - no secret
 BUNDLE_REQUEST = ControlPlaneRequest(b"GET", "/v1/bundle")
 MAX_SHORT_BACKDATE = 3 * 60.0
 """Seconds by which the validity of a short certificate can begin before its issue."""
@@ -96,6 +102,7 @@ class Enrolment:
         self._trust: BootstrapTrust | None = None
         # A key whose certificate request has no response yet is used again, because a token is valid for one key.
         self._pending_key: KeyAndRequest | None = None
+        self._expired: Sequence[Identity] = self._config.expired_identities
         self._obtained = False
         self.bundle_version = ""
         self.problem = ""
@@ -129,6 +136,15 @@ class Enrolment:
     def token(self) -> str:
         """The configured join token, or the one of a control plane on this machine; "" if there is none."""
         return self._renewed_token() or self._config.token or self._deps.find_token()
+
+    @property
+    def can_return(self) -> bool:
+        """Whether an expired certificate is stored, which the control plane may replace."""
+        return bool(self._expired)
+
+    def _has_lasting_proof(self) -> bool:
+        """Whether there is a credential that works more than once, such as the token of a pod."""
+        return self._prove is not None or not (self.token or JOIN_TOKEN_PREFIX).startswith(JOIN_TOKEN_PREFIX)
 
     def _renewed_token(self) -> str:
         """The present content of the token file; "" without a file, or if it cannot be read now."""
@@ -214,7 +230,7 @@ class Enrolment:
         return problem
 
     async def join(self, channel: Channel) -> Identity:
-        """Get the first certificate with the token.
+        """Get the first certificate, with an expired one or with the token.
 
         Raises:
             StartError: the request is rejected, and a retry would not help.
@@ -223,13 +239,53 @@ class Enrolment:
         config = self._config
         try:
             async with self._deps.key_maker.session() as keys:
-                if self._trust is None:
-                    self._trust = await self._establish_trust(keys)
-                return await self._obtain(channel, keys, bearer=await self._get_token(channel))
+                return await self._return_or_join(channel, keys, self._expired)
         except (ControlError, IdentityError) as error:
-            if isinstance(error, ControlError) and not error.final:
+            if not _is_final(error):
                 raise Unreachable(str(error)) from error
             raise StartError(f"cannot join the mesh at {config.control}: {error}") from error
+
+    async def _return_or_join(self, channel: Channel, keys: Keys, expired: Sequence[Identity]) -> Identity:
+        """Get a certificate without a valid one. Raises as ``_obtain``."""
+        if not expired or self._has_lasting_proof():
+            return await self._use_token(channel, keys)
+        try:
+            return await self._return(keys, expired)
+        except (Unreachable, ControlError, IdentityError) as error:
+            if not self.token:
+                raise
+            return_error = error
+        # The token is usually the used one, but it may be new, and even for another mesh.
+        try:
+            return await self._use_token(channel, keys)
+        except (ControlError, IdentityError) as error:
+            if not _is_final(error):
+                raise
+            if not _is_final(return_error):
+                raise return_error from return_error.__cause__
+            message = f"{return_error}. The join token is refused too: {error}"
+            raise IdentityError(message).with_link_fault(link_fault_of(return_error)) from None
+
+    async def _use_token(self, channel: Channel, keys: Keys) -> Identity:
+        if self._trust is None or self._holder.current is not None:
+            self._trust = await self._establish_trust(keys)
+        return await self._obtain(channel, keys, bearer=await self._get_token(channel))
+
+    async def _return(self, keys: Keys, expired: Sequence[Identity]) -> Identity:
+        """Use the first of these identities that the control plane accepts."""
+        refusals: list[MeshdError] = []
+        for identity in expired:
+            trust_domain = SpiffeId.parse(identity.spiffe_id).trust_domain
+            try:
+                with closing(
+                    Channel(self._control, partial(BootstrapTrust, identity.bundle_pem, trust_domain))
+                ) as channel:
+                    return await self._obtain(channel, keys, expired=identity)
+            except (ControlError, IdentityError) as error:
+                if not _is_final(error):
+                    raise
+                refusals.append(error)
+        raise refusals[0]
 
     async def join_when_reachable(self, channel: Channel) -> None:
         """Join the mesh. If no control plane responds, wait for one.
@@ -296,7 +352,14 @@ class Enrolment:
         return True
 
     async def _obtain(
-        self, channel: Channel, keys: Keys, *, bearer: str = "", replace: bool = False, is_renewal: bool = False
+        self,
+        channel: Channel,
+        keys: Keys,
+        *,
+        bearer: str = "",
+        expired: Identity | None = None,
+        replace: bool = False,
+        is_renewal: bool = False,
     ) -> Identity:
         """Get a certificate for a new key, check it, store it and use it.
 
@@ -304,6 +367,7 @@ class Enrolment:
             channel: An authenticated channel to the control plane.
             keys: Creates the key and checks the response.
             bearer: A token, or "" to use the present certificate.
+            expired: An identity whose key signs the request, instead of both.
             replace: Whether the new identity may differ from the present one.
             is_renewal: Whether the present roots and bans stay, because polls keep them current.
 
@@ -312,22 +376,14 @@ class Enrolment:
             ControlError: the request was rejected.
             IdentityError: the certificate cannot be used. The present identity stays.
         """
-        config = self._config
         key = self._pending_key or await keys.make()
         self._pending_key = key
-        request = CertificateRequest(
-            key.csr_pem,
-            ttl=self._ttl or config.certificate_ttl,
-            namespace=config.namespace,
-            service_account=config.service_account,
-        )
-        reply = await channel.request(
-            ControlPlaneRequest(b"POST", "/v1/certificates", write(request), bearer_headers(bearer))
-        )
-        # There was a response, so the next request uses a new key, even if this response is invalid.
-        self._pending_key = None
+        reply = await channel.request(await self._certificate_request(key, keys, bearer, expired))
+        if expired is None:
+            # There was a response, so the next request uses a new key, even if this response is invalid.
+            self._pending_key = None
         try:
-            response = read(CertificateResponse, reply.body, limit=config.limits.max_message, lenient=True)
+            response = read(CertificateResponse, reply.body, limit=self._config.limits.max_message, lenient=True)
         except ConfigError as error:
             raise IdentityError(f"the control plane's response contains no valid certificate: {error}") from error
         bundle = _bundle_of(response)
@@ -350,6 +406,7 @@ class Enrolment:
         else:
             identity = _with_bundle(identity, self._accept_bundle(bundle))
         self._replace_identity(identity)
+        self._pending_key = None
         self._obtained, self.problem, self.fault = True, "", None
         log.info(
             "certificate obtained",
@@ -360,6 +417,24 @@ class Enrolment:
             },
         )
         return identity
+
+    async def _certificate_request(
+        self, key: KeyAndRequest, keys: Keys, bearer: str, expired: Identity | None
+    ) -> ControlPlaneRequest:
+        config = self._config
+        request = CertificateRequest(
+            key.csr_pem,
+            ttl=self._ttl or config.certificate_ttl,
+            namespace=config.namespace,
+            service_account=config.service_account,
+        )
+        headers = bearer_headers(bearer)
+        if not self._has_lasting_proof():
+            headers += ((MAY_RETURN_HEADER, b"1"),)
+        if expired is not None:
+            proof = ReturnProof(expired.chain_pem, await keys.sign(expired.key_pem, signed_text(key.csr_pem)))
+            headers += ((PROOF_HEADER, proof.encode()),)
+        return ControlPlaneRequest(b"POST", "/v1/certificates", write(request), headers)
 
     def _check_certificate(self, certificate: CertificateSummary, trust_domain: str) -> None:
         config = self._config
@@ -470,6 +545,11 @@ class Enrolment:
             roots, revocations=identity.crl_pem, foreign=identity.foreign_pem, banned=identity.banned
         ).version
 
+    def adopt_expired(self, identity: Identity) -> None:
+        """Let ``join`` try a stored identity that has expired, before all others."""
+        log.info("the stored certificate has expired, so a new one is requested")
+        self._expired = (identity, *(each for each in self._expired if each.serial != identity.serial))
+
     def _replace_identity(self, identity: Identity) -> None:
         before = self._holder.current
         self._holder.current = identity
@@ -503,13 +583,18 @@ class Enrolment:
                 await clock_jumps.sleep(max(pause, requested_delay(error)))
 
     async def _renew(self, channel: Channel) -> None:
-        # After its expiry, the certificate proves nothing. A reusable token may still be valid.
-        usable = self._has_valid_identity()
         async with self._deps.key_maker.session() as keys:
-            if not usable:
-                self._trust = await self._establish_trust(keys)
-            bearer = "" if usable else await self._get_token(channel)
-            await self._obtain(channel, keys, bearer=bearer, is_renewal=usable)
+            if self._has_valid_identity():
+                await self._obtain(channel, keys, is_renewal=True)
+                return
+            identity, address = self._holder.current, self._control.failover.current
+            expired = [identity] if identity is not None and identity.not_after <= self._deps.wall_clock() else []
+            try:
+                await self._return_or_join(channel, keys, expired)
+            except (ControlError, IdentityError):
+                # Only the control planes that share the state know the last key.
+                self._control.failover.leave(address)
+                raise
 
     def _renewal_time(self) -> float:
         identity, rotation = self._holder.current, self._config.rotation
@@ -544,6 +629,11 @@ class Enrolment:
         self._logged_freshness, self.problem = freshness, str(error)
         self.fault = link_fault_of(error)
         return 0.0 if freshness is Freshness.NOT_YET else identity.not_after - now
+
+
+def _is_final(error: MeshdError) -> bool:
+    """Whether the same request would be refused again."""
+    return isinstance(error, IdentityError) or (isinstance(error, ControlError) and error.final)
 
 
 def trust_of(identity: Identity) -> tuple[str, ...]:

@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from meshd.agent.settings import AgentConfig
 from meshd.certs.renewal import Freshness
 from meshd.certs.spiffe.id import SpiffeId
 from meshd.certs.spiffe.svid import Identity
 from meshd.certs.x509.roots import TrustBundle
 from meshd.errors import IdentityError
+
+EXPIRED: Final = "the certificate has expired"
+"""The problem of an identity that has no other one."""
 
 
 def identity_problem(
@@ -20,18 +25,15 @@ def identity_problem(
         configured_roots = TrustBundle.of("", config.trust_bundle).roots if config.trust_bundle else roots
     except IdentityError as error:
         return str(error)
-    # A certificate that is not valid *yet* is accepted, because the clock of a machine is often set only after its
-    # start.
-    if config.rotation.freshness(identity.not_before, identity.not_after, now) == Freshness.EXPIRED:
-        return "the certificate has expired"
     if of_node:
         has_name = bool(spiffe.node) and config.node in ("", spiffe.node)
     else:
         has_name = config.namespace in ("", spiffe.namespace) and config.service_account in ("", spiffe.service_account)
     if not (any_name or has_name):
         return f"it is {spiffe}"
-    return (
-        ""
-        if set(roots) & set(configured_roots)
-        else "the certificate is from another mesh: it does not match the trust bundle"
-    )
+    if set(roots).isdisjoint(configured_roots):
+        return "the certificate is from another mesh: it does not match the trust bundle"
+    # A certificate that is not valid *yet* is accepted, because the clock of a machine is often set only after its
+    # start.
+    freshness = config.rotation.freshness(identity.not_before, identity.not_after, now)
+    return EXPIRED if freshness == Freshness.EXPIRED else ""

@@ -38,7 +38,7 @@ from meshd.agent.client import (
     bearer_headers,
 )
 from meshd.agent.enrolment import Enrolment, GetToken
-from meshd.agent.identity import identity_problem
+from meshd.agent.identity import EXPIRED, identity_problem
 from meshd.agent.node_svids import NodeFile, NodeKeys, NodeTokens
 from meshd.agent.settings import AgentConfig, AgentDependencies
 from meshd.certs.spiffe.id import SpiffeId
@@ -164,6 +164,9 @@ class NodeAgent:
         if identity is None:
             return False
         self._ignored_reason = identity_problem(identity, self._config, self._deps.wall_clock(), of_node=True)
+        if self._ignored_reason == EXPIRED:
+            self._enrolment.adopt_expired(identity)
+            return False
         if self._ignored_reason:
             log.warning(
                 "the stored identity does not match the configuration and is ignored",
@@ -245,7 +248,7 @@ class NodeAgent:
             self._keystore.close()
 
     async def _join(self, channel: Channel) -> None:
-        if not self._may_join:
+        if not (self._may_join or self._enrolment.can_return):
             hint = "Create a token with `meshd token create --node NAME`, and use it with --token or --token-file"
             raise await self._enrolment.no_token_error("machine", "proof of its name", hint, self._ignored_reason)
         await self._enrolment.join_when_reachable(channel)

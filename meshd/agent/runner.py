@@ -420,15 +420,17 @@ class Agent:
 
     def _accepts_stored(self, identity: Identity) -> bool:
         """Whether a stored identity matches the configuration of this proxy."""
-        from meshd.agent.identity import identity_problem
+        from meshd.agent.identity import EXPIRED, identity_problem
 
         config = self._config
         if config.trust_bundle and self._keystore is not None and self._keystore.joined_with(config.trust_bundle):
             # The roots may have been replaced since then. The stored identity contains the newer ones.
             config = attrs.evolve(config, trust_bundle="")
         reason = identity_problem(identity, config, self._deps.wall_clock())
-        if reason:
-            self._ignored_reason = reason
+        self._ignored_reason = reason
+        if reason == EXPIRED:
+            self._enrolment.adopt_expired(identity)
+        elif reason:
             log.warning("the stored identity does not match the configuration and is ignored", extra={"why": reason})
         return not reason
 
@@ -457,7 +459,7 @@ class Agent:
         return client.run
 
     async def _join(self, channel: Channel) -> None:
-        if not self._enrolment.token:
+        if not (self._enrolment.token or self._enrolment.can_return):
             hint = "Create a token with `meshd token create`, then run the printed `meshd join` command or use --token"
             raise await self._enrolment.no_token_error("proxy", "join token", hint, self._ignored_reason)
         await self._enrolment.join_when_reachable(channel)

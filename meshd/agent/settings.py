@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 import attrs
 
 from meshd.certs.renewal import Rotation
+from meshd.certs.spiffe.svid import Identity
 from meshd.certs.x509.keygen import KeyMaker
 from meshd.net.abc import Connection, Network, Resolver
 from meshd.net.address import Address
@@ -78,6 +79,8 @@ class AgentConfig:
     """``sha256:…`` of the root's public key, instead of the roots or in addition to them."""
     state_dir: Path | None = None
     """The directory for the identity and the configuration; None stores nothing."""
+    expired_identities: tuple[Identity, ...] = attrs.field(default=(), kw_only=True, repr=False)
+    """Those that `meshd join` and other proxies have stored on this machine. One may have the latest key."""
     certificate_ttl: int = 0
     """The requested lifetime of certificates in seconds; 0 is the control plane's default."""
     limits: AgentLimits = AgentLimits()

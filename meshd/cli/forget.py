@@ -32,6 +32,7 @@ def forget(
     treats the name like any unknown host. `meshd proxy-status` shows such services and the silent proxies. It shows a
     silent proxy for one day, or until this command. You must be an editor, or the control plane's user on its machine.
     If systemd runs it, use `sudo`. A machine's name removes its silent proxies, unless a service or workload has that name.
+    A removed proxy or node agent needs a new join token once its certificate has expired.
     """
     unknown: list[str] = []
     for name in dict.fromkeys(names):

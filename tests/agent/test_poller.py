@@ -239,8 +239,7 @@ async def test_renewal_that_fails_is_tried_again_and_alarms(
     assert sidecar.failure is None
     control.interfere = None
     await trio.sleep(120)
-    assert sidecar.agent.status.certificate == "expired", "an expired certificate and a used token prove nothing"
-    assert "expired" in sidecar.agent.status.reason or "not valid" in sidecar.agent.status.reason
+    assert sidecar.agent.status.ready, "its latest key gets a new certificate"
 
 
 @pytest.mark.slow
@@ -271,6 +270,7 @@ async def test_a_renewed_token_file_heals_an_expired_certificate(
     await trio.sleep(700)
     assert sidecar.agent.status.certificate == "expired"
     control.interfere = None
+    await control.issuer.forget_keys(lambda _: True)
     file.unlink()
     await trio.sleep(90)
     assert sidecar.agent.status.certificate == "expired", "the first token is used up"

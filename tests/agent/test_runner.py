@@ -796,16 +796,6 @@ async def test_a_clock_that_is_behind_at_the_start_keeps_what_was_saved(
     assert again.agent.status.ready
 
 
-@pytest.mark.long
-async def test_a_saved_identity_that_expired_and_no_token(
-    control: RunningControl, launch: Launch, clock: WallClock, nursery: trio.Nursery, saved: Path
-) -> None:
-    await start_a_day_later(control, clock, nursery)
-    again = launch(state_dir=saved)
-    await again.ended.wait()
-    assert "(a stored certificate was ignored: the certificate has expired) and no join token" in str(again.failure)
-
-
 @pytest.mark.slow
 async def test_a_saved_configuration_that_is_torn_is_fetched_again(
     control: RunningControl, launch: Launch, saved: Path

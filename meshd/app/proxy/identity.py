@@ -36,6 +36,9 @@ logger = logging.getLogger(__name__)
 
 S = TypeVar("S", bound=ProxySettings)
 
+MAX_EXPIRED_IDENTITIES = 3
+"""Each one that the control plane refuses counts against its limit for failed requests."""
+
 
 @attrs.frozen
 class JoinedIdentity:
@@ -105,20 +108,23 @@ def _stored_identities(environ: Mapping[str, str]) -> Iterator[JoinedIdentity]:
             yield JoinedIdentity(attrs.evolve(access, identity=file.parent), SpiffeId.parse(identity.spiffe_id))
 
 
-def seed_proxy_identity(access: ControlAccess, state: Path, now: float) -> None:
+def seed_proxy_identity(access: ControlAccess, state: Path, now: float) -> tuple[Identity, ...]:
     """Give a proxy its first identity, unless it already has a valid one of this control plane.
 
     The certificate of ``meshd join`` is valid for one day, but other proxies of this user renew theirs. The newest
     one is used.
+
+    Returns:
+        If all have expired, the newest of them. The control plane may replace one.
     """
     assert access.identity is not None
     joined = _read_identity(access.identity)
     if joined is None:
-        return
+        return ()
     stored, before = _read_identity(state), read_control(state)
     is_same = before is not None and before.url == access.url
     if is_same and stored is not None and _is_valid(stored, joined, now):
-        return
+        return ()
     others = (each for each in state.parent.glob("*") if each != state and _belongs_to(each, access))
     identities = {
         directory: identity
@@ -127,30 +133,31 @@ def seed_proxy_identity(access: ControlAccess, state: Path, now: float) -> None:
     }
     valid = [directory for directory, identity in identities.items() if _is_valid(identity, joined, now)]
     if not valid:
-        return
+        expired = {each.serial: each for each in identities.values() if each.spiffe_id == joined.spiffe_id}
+        return tuple(sorted(expired.values(), key=lambda each: -each.not_after)[:MAX_EXPIRED_IDENTITIES])
     best = max(valid, key=lambda directory: identities[directory].not_after)
     files.ensure_directory(state)
     for name in (IDENTITY, JOINED_WITH):
         if (data := files.read(best / name)) is not None:
             files.write(state / name, data)
+    return ()
 
 
 def seed_for_control_flag(
     access: ControlAccess, workload: Workload, state: Path, now: float, environ: Mapping[str, str]
-) -> None:
+) -> tuple[Identity, ...]:
     """Give the identity from ``meshd join`` to a proxy that has ``--control`` and no valid certificate.
 
     The identity must have the proxy's name and one of the addresses of the flag. With another address, it can belong
-    to another mesh.
+    to another mesh. Returns as ``seed_proxy_identity``.
     """
     if has_valid_identity(state, now):
-        return
+        return ()
     identities = tuple(_stored_identities(environ))
     for each in identities:
         named = (each.spiffe.namespace, each.spiffe.service_account) == (workload.namespace, workload.service_account)
         if named and not set(each.access.addresses).isdisjoint(access.addresses):
-            seed_proxy_identity(attrs.evolve(access, identity=each.access.identity), state, now)
-            return
+            return seed_proxy_identity(attrs.evolve(access, identity=each.access.identity), state, now)
     if identities:
         logger.warning(
             "`meshd join` stored no identity for %s/%s at %s, only for %s; to use a stored identity, "
@@ -162,6 +169,7 @@ def seed_for_control_flag(
                 f"{each.spiffe.namespace}/{each.spiffe.service_account} at {each.access.url}" for each in identities
             ),
         )
+    return ()
 
 
 def has_valid_identity(state: Path, now: float) -> bool:

@@ -7,6 +7,7 @@ stdin and writes responses to stdout, one line of JSON each.
 
 from __future__ import annotations
 
+import base64
 import contextlib
 import hashlib
 import json
@@ -278,6 +279,24 @@ def issued_by(certificate: x509.Certificate, issuer: x509.Certificate) -> bool:
     return True
 
 
+def sign_text(key_pem: str, text: str) -> str:
+    """Sign a text with a key of ``make_key_and_request``. Return base64. Raises IdentityError."""
+    key = load_private_key(key_pem)
+    if not isinstance(key, ec.EllipticCurvePrivateKey):
+        raise IdentityError("the stored key is not one for ECDSA")
+    return base64.b64encode(key.sign(text.encode(), ec.ECDSA(hashes.SHA256()))).decode()
+
+
+def check_signed_text(certificate: x509.Certificate, text: str, signature: str) -> None:
+    """Raise IdentityError unless the key of this certificate has made a result of ``sign_text``."""
+    key = certificate.public_key()
+    with contextlib.suppress(InvalidSignature, ValueError):
+        if isinstance(key, ec.EllipticCurvePublicKey):
+            key.verify(base64.b64decode(signature, validate=True), text.encode(), ec.ECDSA(hashes.SHA256()))
+            return
+    raise IdentityError("the signature does not match the certificate")
+
+
 class LocalKeyMaker:
     """A ``KeyMaker`` within this process: for the control plane, and for tests on virtual time.
 
@@ -297,6 +316,9 @@ class LocalKeyMaker:
     async def accept(self, key_pem: str, chain_pem: str, bundle_pem: str) -> CertificateSummary:
         return accept(key_pem, chain_pem, bundle_pem)
 
+    async def sign(self, key_pem: str, text: str) -> str:
+        return sign_text(key_pem, text)
+
 
 def handle_request(request: dict[str, Any]) -> dict[str, Any]:
     """Respond to one request of the parent process."""
@@ -308,6 +330,8 @@ def handle_request(request: dict[str, Any]) -> dict[str, Any]:
                 return {"facts": [attrs.asdict(summary) for summary in describe(pem)]}
             case {"do": "accept", "key": str(key), "chain": str(chain), "bundle": str(bundle)}:
                 return {"facts": [attrs.asdict(accept(key, chain, bundle))]}
+            case {"do": "sign", "key": str(key), "text": str(text)}:
+                return {"signature": sign_text(key, text)}
     except IdentityError as error:
         return {"refused": str(error)}
     return {"refused": "the child process for keys does not know this request"}

@@ -64,6 +64,14 @@ class Keys(Protocol):
         """
         ...
 
+    async def sign(self, key_pem: str, text: str) -> str:
+        """Sign a text. Return base64.
+
+        Raises:
+            IdentityError: the key cannot be used.
+        """
+        ...
+
 
 class KeyMaker(Protocol):
     """Opens sessions."""
@@ -113,6 +121,9 @@ class KeyChild:
         if len(summaries) != 1:
             raise IdentityError("the child process for keys returned no valid response")
         return summaries[0]
+
+    async def sign(self, key_pem: str, text: str) -> str:
+        return str((await self._request({"do": "sign", "key": key_pem, "text": text})).get("signature"))
 
     async def aclose(self) -> None:
         """End the child, and kill it if it does not end.

@@ -37,6 +37,7 @@ from meshd.protocol.messages.operator import FindingRow
 from meshd.protocol.messages.problems import ApplicationFault, known_kind
 from meshd.protocol.messages.proxy import START_PERIOD, CertificateStatus
 from meshd.protocol.messages.recorder import RecordedRequest
+from meshd.protocol.messages.returns import RETURN_PERIOD
 from meshd.protocol.snapshot.formats import TOO_OLD, UPGRADE_HINT
 from meshd.telemetry.calls.facts import flag_meaning
 from meshd.telemetry.calls.hops import outcome_of
@@ -348,8 +349,10 @@ def check_identities(machine: Machine, now: float) -> Iterator[Line]:
             and not any(identity.spiffe_id == proxy.identity for proxy in machine.proxies)
         ):
             text = f"the certificate of {identity.spiffe_id} expired at {utc_text(identity.not_after)}"
+            may_return = now < identity.not_after + RETURN_PERIOD
+            hint = f"start its proxy, which requests a new one. If that is refused, {REJOIN_HINT}"
             removal_hint = f"; if it is no longer needed, remove {each.directory}"
-            yield Line(HERE, WARNING if machine.proxies else ERROR, text, hint=REJOIN_HINT + removal_hint)
+            yield Line(HERE, WARNING if machine.proxies or may_return else ERROR, text, hint=hint + removal_hint)
     running = {each.agent.node for each in machine.proxies if each.agent is not None}
     running |= {proxy.node for proxy in machine.too_old}
     silent = {name for each in machine.members if each.health for name in each.health.silent}

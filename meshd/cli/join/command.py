@@ -100,6 +100,7 @@ def join(
     """
     from meshd.certs.spiffe.id import SpiffeId
     from meshd.cli.join.identity import redeem_token
+    from meshd.protocol.messages.returns import RETURN_PERIOD
 
     urls, _, pin = url.partition("#")
     if not (pin or ca_hash or trust_bundle):
@@ -125,7 +126,7 @@ def join(
         return
     print_message(
         f"joined {access.url} as {spiffe_id.namespace}/{spiffe_id.service_account}; start the proxy of a service before "
-        f"{format_time(identity.not_after)}, then it renews its certificate itself: {start_command(spiffe_id.namespace, spiffe_id.service_account)}"
+        f"{format_time(identity.not_after + RETURN_PERIOD)}, then it renews its certificate itself: {start_command(spiffe_id.namespace, spiffe_id.service_account)}"
     )
 
 

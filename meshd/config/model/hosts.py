@@ -10,7 +10,7 @@ import ipaddress
 import re
 from collections.abc import Callable, Iterable, Iterator
 from functools import cached_property
-from typing import Final, Generic, TypeVar
+from typing import Final, Generic, Protocol, TypeVar
 
 DOMAIN = "cluster.local"
 """The DNS domain of the mesh's own services."""
@@ -276,6 +276,35 @@ def matches_pod_of_proxy(typed: str, node: str, namespace: str) -> bool:
     *parts, port = node.split(".")
     pods = (".".join(parts[start:]) for start in range(1, len(parts)))
     return port.isdigit() and any(matches_pod_name(typed, pod, namespace) for pod in pods)
+
+
+class NamedProxy(Protocol):
+    """A proxy that is not running."""
+
+    @property
+    def name(self) -> str: ...
+    @property
+    def namespace(self) -> str: ...
+    @property
+    def service_account(self) -> str: ...
+    @property
+    def service(self) -> str: ...
+
+
+def matches_proxy_name(node: NamedProxy, name: str, namespace: str, *, by_pod: bool) -> bool:
+    """Whether a name for `meshd forget` means this proxy, its workload or its service; with ``by_pod``, or its machine."""
+    if bool(node.service) and name.lower() in service_aliases(service_host(node.service, node.namespace), namespace):
+        return True
+    is_in_namespace = namespace == node.namespace or name.endswith(f".{node.namespace}")
+    if by_pod and is_in_namespace and matches_pod_of_proxy(name, node.name, node.namespace):
+        return True
+    space, slash, bare = name.rpartition("/")
+    if not slash:
+        bare = name.removesuffix(f".{node.namespace}")
+        space = namespace if bare == name else node.namespace
+    # The name of a proxy begins with the name of its workload, followed by the machine's name. `meshd describe` prints
+    # its service account at the end.
+    return bool(bare) and space == node.namespace and f"{node.name}.{node.service_account}.".startswith(f"{bare}.")
 
 
 def select_proxies(proxies: Iterable[Value], has_name: Callable[..., bool]) -> list[Value]:

@@ -69,6 +69,9 @@ class Caller:
     """Whether ``node`` is a registered proxy of this identity."""
     intercepting: str = attrs.field(default="", kw_only=True)
     """The operator who may have ``account`` for an intercept."""
+    may_return: bool = attrs.field(default=False, kw_only=True)
+    return_proof: bytes = attrs.field(default=b"", kw_only=True, repr=False)
+    """These two are the headers of ``protocol/messages/returns.py``, which nothing has checked yet."""
 
     @property
     def may_be_of_cluster(self) -> bool:

@@ -77,6 +77,7 @@ from meshd.protocol.messages.proxy import (
     read,
     write,
 )
+from meshd.protocol.messages.returns import MAY_RETURN_HEADER, PROOF_HEADER
 from meshd.protocol.snapshot.formats import FORMAT, FORMAT_HEADER, is_too_old, unsupported_release
 
 if TYPE_CHECKING:
@@ -311,8 +312,10 @@ class ControlApi:
     async def _register(self, request: Request) -> Response:
         response = await self.polling.register(request)
         # The proxy of a pod requests its certificates itself, and thousands of them may move to this control plane.
-        if self.polling.node_of(request).pod is None:
+        node = self.polling.node_of(request)
+        if node.pod is None:
             self.context.issuer.record_use(request.caller)
+            await self.context.issuer.record_key_use(request.caller, node.workload.registration.service)
         return response
 
     async def _bundle(self, request: Request) -> Response:
@@ -336,6 +339,11 @@ class ControlApi:
     async def _certificates(self, request: Request) -> Response:
         message = read(CertificateRequest, request.body)
         caller, issuer = self.context.intercepts.confirm(request.caller, message), self.context.issuer
+        caller = attrs.evolve(
+            caller,
+            may_return=request.headers.get(MAY_RETURN_HEADER) is not None,
+            return_proof=request.headers.get(PROOF_HEADER) or b"",
+        )
         if self.context.review is not None and caller.may_be_of_cluster:
             caller = await issuer.confirm_account(caller, self.context.review, trio.current_time())
         await issuer.redeem_early(caller, message, trio.current_time())

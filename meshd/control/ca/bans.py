@@ -25,6 +25,7 @@ from meshd.control.state.files import UnreadableState, list_state, load_state
 from meshd.disk import files
 from meshd.errors import ConfigError, IdentityError, LinkFault
 from meshd.protocol.messages.proxy import CONTROL_PATH, MAX_PEM_SIZE, MAX_REASON_LENGTH, is_name
+from meshd.protocol.messages.returns import RETURN_PERIOD
 from meshd.protocol.snapshot.codec import read_json
 from meshd.text import mask_unprintable
 
@@ -267,5 +268,6 @@ def sanitize_reason(text: str) -> str:
 
 
 def active_bans(bans: Iterable[Ban], now: float) -> tuple[Ban, ...]:
-    """Leave out the bans of certificates that have expired."""
-    return tuple(ban for ban in bans if ban.kind != SERIAL or any(end > now for end in ban.serials.values()))
+    """Leave out the bans of certificates with which no machine can return any more."""
+    oldest_end = now - RETURN_PERIOD
+    return tuple(ban for ban in bans if ban.kind != SERIAL or any(end > oldest_end for end in ban.serials.values()))

@@ -11,12 +11,14 @@ from __future__ import annotations
 
 import hmac
 import logging
+import math
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from random import Random
 from typing import NamedTuple
 
 import attrs
+import trio
 
 from meshd.caches import put_or_reset
 from meshd.certs.authority import IssuedChain, Subject
@@ -24,19 +26,34 @@ from meshd.certs.renewal import Rotation
 from meshd.certs.spiffe.id import SpiffeId
 from meshd.certs.spiffe.svid import Identity
 from meshd.certs.x509.ca_keys import check_request, request_pin
+from meshd.certs.x509.crypto import (
+    check_signed_text,
+    load_certificates,
+    load_der,
+    pin_of,
+    spki,
+    summarize,
+    to_der,
+    verify_path,
+)
+from meshd.certs.x509.roots import der, split_pem
 from meshd.control.api.handshakes import RepeatedFailures
 from meshd.control.api.requests import Caller, Refusal, ServiceAccount, is_loopback_ip
 from meshd.control.audit import AuditLog, AuditWriteError
+from meshd.control.ca.acceptance import certificate_refusal
 from meshd.control.ca.authority import Authority
 from meshd.control.ca.bans import NODE
+from meshd.control.ca.last_keys import MAX_REMOVALS, LastKey, LastKeys
 from meshd.control.ca.serials import machine_prefix, prefix_of
 from meshd.control.ca.tokens import TokenStore
 from meshd.control.replicas.agreement import SingleControlPlane
-from meshd.errors import IdentityError, LinkFault
+from meshd.control.state.files import UnreadableState
+from meshd.errors import ConfigError, IdentityError, LinkFault
 from meshd.net import clock_jumps
 from meshd.net.token_bucket import Buckets, Rate
 from meshd.protocol.messages import intercepts
 from meshd.protocol.messages.proxy import CONTROL_PATH, CertificateRequest, CertificateResponse, is_name
+from meshd.protocol.messages.returns import ReturnProof, signed_text
 
 log = logging.getLogger(__name__)
 
@@ -45,6 +62,9 @@ DEFAULT_NAMESPACE = "default"
 DEFAULT_ACCOUNT = "default"
 MAX_RECORDED_USES = 50_000
 """Above this number, the audit log gets some lines twice."""
+UNREADABLE_KEYS = "the keys of joined machines cannot be read; see `meshd check`"
+KEY_USE_TIMEOUT = 1.0
+"""Seconds that a registration waits for the shared state. The next one tries again."""
 
 
 AccountTokenReview = Callable[[str], Awaitable[ServiceAccount]]
@@ -67,6 +87,10 @@ class _Authentication(NamedTuple):
     identity: SpiffeId
     proof: str
     serial_prefix: str = ""
+    old_key: str = ""
+    """The pin of the key that the new one replaces."""
+    replaced_key: str = ""
+    """The key of the record, if it is not ``old_key`` because the request is repeated."""
 
 
 def audit_certificate(audit: AuditLog, identity: str, issued: IssuedChain, *, by: str, node: str, peer: str) -> None:
@@ -105,6 +129,9 @@ class Issuer:
         self._failures = Buckets(rates.failures)
         self._recorded: dict[tuple[str, str], None] = {}
         """The serial numbers that the audit log has, each with a node."""
+        self.last_keys = LastKeys(authority.state, authority.wall_clock)
+        self._recorded_keys: dict[tuple[str, str], None] = {}
+        """The same for ``last_keys``."""
         self.issued = 0
         self.refused = 0
         self.locked_out = RepeatedFailures()
@@ -134,8 +161,11 @@ class Issuer:
         """
         self._check_rate(caller, now)
         by = "certificate" if caller.spiffe and not caller.bearer else "token"
+        if caller.return_proof:
+            by = "expired certificate"
         try:
-            spiffe, by, prefix = self._authenticate(caller, request)
+            authentication = self._authenticate(caller, request)
+            spiffe, by, prefix = authentication.identity, authentication.proof, authentication.serial_prefix
             node = spiffe.node or caller.node
             self._authority.bans.check(str(spiffe), node=node, serial=prefix)
             ttl = intercepts.CERTIFICATE_TTL if intercepts.is_intercept_serial(prefix) else float(request.ttl)
@@ -146,6 +176,7 @@ class Issuer:
             self._authority.bans.check(str(spiffe), node=node, serial=prefix)
         except IdentityError as error:
             raise self._refuse(caller, by, error, now) from error
+        self._record_key(caller, authentication, issued)
         self.issued += 1
         put_or_reset(self._recorded, (issued.summary.serial, node), None, MAX_RECORDED_USES)
         self.locked_out.forget(_name_of(caller))
@@ -161,6 +192,57 @@ class Issuer:
             bundle.unconfirmed,
             bundle.extra,
         )
+
+    def _record_key(self, caller: Caller, authentication: _Authentication, issued: IssuedChain) -> None:
+        identity, node = str(authentication.identity), authentication.identity.node or caller.node
+        # All others get their next certificate from their cluster, their machine's agent, or their operator.
+        has_other_proof = authentication.serial_prefix or caller.account is not None or self.is_local(caller)
+        record = None
+        if caller.may_return and is_name(node) and not has_other_proof:
+            record = LastKey(identity, node, issued.summary.pin, issued.summary.not_after, authentication.old_key)
+            # Until a proxy registers, its service is the one that `meshd join` takes by default.
+            record = attrs.evolve(record, service=record.service_account)
+        self.last_keys.replace(identity, node, authentication.replaced_key or authentication.old_key, record)
+
+    async def record_key_use(self, caller: Caller, service: str) -> None:
+        """Give the last key of a registered proxy its name and service, so that bans and `meshd forget` find it."""
+        if (use := (caller.serial, caller.node)) in self._recorded_keys or not caller.chain:
+            return
+        used = LastKey(str(caller.spiffe), caller.node, _key_of(caller), caller.certificate_expiry, service=service)
+
+        def change_records() -> None:
+            if change := self.last_keys.plan_registration(used):
+                change()
+
+        with trio.move_on_after(KEY_USE_TIMEOUT), suppress(OSError, ConfigError, AuditWriteError):
+            # Most proxies have no record, and need not wait for the other control planes.
+            if self.last_keys.plan_registration(used):
+                await self._authority.agreement.settle(change_records)
+            put_or_reset(self._recorded_keys, use, None, MAX_RECORDED_USES)
+
+    def find_keys(self, matches: Callable[[LastKey], bool]) -> list[LastKey]:
+        """Return these records of ``last_keys``. Raises AuditWriteError."""
+        try:
+            return list(filter(matches, self.last_keys.all()))
+        except UnreadableState as error:
+            raise AuditWriteError(UNREADABLE_KEYS) from error
+
+    async def forget_keys(self, matches: Callable[[LastKey], bool]) -> list[LastKey]:
+        """Remove these records at all control planes, and return them. Raises AuditWriteError."""
+
+        def remove() -> list[LastKey]:
+            records = self.find_keys(matches)[:MAX_REMOVALS]
+            try:
+                for record in records:
+                    self.last_keys.remove(record)
+            except OSError as error:
+                raise AuditWriteError(f"the key of a joined machine cannot be removed: {error.strerror}") from error
+            return records
+
+        removed: list[LastKey] = []
+        while self.find_keys(matches):
+            removed += await self._authority.agreement.settle(remove)
+        return removed
 
     async def redeem_early(self, caller: Caller, request: CertificateRequest, now: float) -> None:
         """Mark a join token as used in a thread, so that ``issue`` need not wait for a flush. Raises AuditWriteError."""
@@ -234,11 +316,40 @@ class Issuer:
             )
         if caller.bearer:
             return self._redeem(caller, request)
+        if caller.return_proof:
+            return self._admit_return(caller, request)
         if caller.spiffe is None:
             message = "the request has neither a client certificate nor a join token"
             raise IdentityError(message).with_link_fault(LinkFault.NO_CREDENTIAL)
         _check_identity(request, caller.spiffe.namespace, caller.spiffe.service_account, "client certificate")
-        return _Authentication(caller.spiffe, "certificate", prefix_of(caller.serial))
+        return _Authentication(caller.spiffe, "certificate", prefix_of(caller.serial), _key_of(caller))
+
+    def _admit_return(self, caller: Caller, request: CertificateRequest) -> _Authentication:
+        """Accept an expired certificate if its key is the latest one of a machine, and nothing else is wrong with it."""
+        proof = ReturnProof.decode(caller.return_proof)
+        chain = [load_der(der(each)) for each in split_pem(proof.chain_pem)]
+        root = verify_path(chain, load_certificates(self._authority.bundle.pem))
+        check_signed_text(chain[0], signed_text(request.csr), proof.signature)
+        expired = summarize(chain[0])
+        spiffe = SpiffeId.parse(expired.spiffe_id)
+        _check_identity(request, spiffe.namespace, spiffe.service_account, "expired certificate")
+        try:
+            record = self.last_keys.admit(str(spiffe), expired.pin, request_pin(request.csr))
+        except UnreadableState as error:
+            # After this error, a proxy tries again.
+            raise AuditWriteError(UNREADABLE_KEYS) from error
+        # A ban of the recorded name applies, whatever name the caller has now.
+        owner = attrs.evolve(
+            caller,
+            spiffe=spiffe,
+            node=record.name,
+            serial=expired.serial,
+            chain=tuple(map(to_der, (*chain, root))),
+            certificate_expiry=math.inf,
+        )
+        if refusal := certificate_refusal(self._authority, owner):
+            raise IdentityError(refusal.message).with_link_fault(refusal.link_fault)
+        return _Authentication(spiffe, f"expired certificate {expired.serial}", "", expired.pin, record.key)
 
     def _redeem(self, caller: Caller, request: CertificateRequest) -> _Authentication:
         if caller.bearer.startswith("local."):
@@ -274,6 +385,10 @@ class Issuer:
 
     def _is_banned(self, node: str) -> bool:
         return any(ban.key == (NODE, node) for ban in self._authority.bans.all)
+
+
+def _key_of(caller: Caller) -> str:
+    return pin_of(spki(load_der(caller.chain[0]))) if caller.chain else ""
 
 
 def _name_of(caller: Caller) -> str:

@@ -13,7 +13,7 @@ from pathlib import Path
 import attrs
 import trio
 
-from meshd.config.model.hosts import matches_pod_of_proxy, service_aliases, service_host
+from meshd.config.model.hosts import matches_proxy_name
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.control.autosave import Write, encode_json, save_on_change
 from meshd.control.registry.pods import is_injected
@@ -207,7 +207,7 @@ class SilentNodes:
             Their names with their namespaces.
         """
         silent = self._silent
-        keys = [key for key, each in silent.items() if _matches_name(each.node, name, namespace, by_pod=by_pod)]
+        keys = [key for key, each in silent.items() if matches_proxy_name(each.node, name, namespace, by_pod=by_pod)]
         nodes = [silent.pop(key).node for key in keys]
         if nodes:
             self._notify()
@@ -234,18 +234,3 @@ def _migrated(proxy: SilentProxy) -> SilentProxy:
     place = loopback_place(workload)
     # A pod may have had other labels than its registration.
     return attrs.evolve(proxy, labels=() if proxy.injected else workload.labels, local_place=(place,) if place else ())
-
-
-def _matches_name(node: NodeStatus, name: str, namespace: str, *, by_pod: bool) -> bool:
-    if bool(node.service) and name.lower() in service_aliases(service_host(node.service, node.namespace), namespace):
-        return True
-    is_in_namespace = namespace == node.namespace or name.endswith(f".{node.namespace}")
-    if by_pod and is_in_namespace and matches_pod_of_proxy(name, node.name, node.namespace):
-        return True
-    space, slash, bare = name.rpartition("/")
-    if not slash:
-        bare = name.removesuffix(f".{node.namespace}")
-        space = namespace if bare == name else node.namespace
-    # The name of a proxy begins with the name of its workload, followed by the machine's name. `meshd describe` prints
-    # its service account at the end.
-    return bool(bare) and space == node.namespace and f"{node.name}.{node.service_account}.".startswith(f"{bare}.")

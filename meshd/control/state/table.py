@@ -27,6 +27,7 @@ from meshd.control.ca.bans import Ban
 from meshd.control.ca.bundle import SavedSequence
 from meshd.control.ca.federation import MAX_TRUST_FILE_SIZE
 from meshd.control.ca.jwt import parse_key
+from meshd.control.ca.last_keys import LastKey
 from meshd.control.ca.signing.roots import OWN_ROOTS, RotationPlan, parse_certificates
 from meshd.control.ca.signing.rotation import Report
 from meshd.control.ca.tokens import Token, TokenUse
@@ -166,6 +167,9 @@ STATE_FILES: Final = (
     StateFile("tokens/*.json", _json(Token), SHARED, RESTORED, SKIP, "the join token is revoked"),
     StateFile("tokens/*.used", _json(TokenUse), SHARED, RESTORED, SKIP,
               "the join token works again, so use `meshd token revoke` instead", protects=True),
+    # A restore must not bring back a key that has been replaced or forgotten.
+    StateFile("last-keys/*.json", _json(LastKey), SHARED, NOT_RESTORED, SKIP,
+              "its machine must join again if its present certificate expires"),
     StateFile("operators/*.json", _json(OperatorRecord, lenient=False), SHARED, RESTORED, SKIP,
               "the operator needs a new credential from `meshd operator add`"),
     StateFile("local-secret", parse_secret, LOCAL, RESTORED, STOP, "the next start creates a new secret"),

@@ -18,6 +18,7 @@ from meshd.control.ca.ban_editor import BanEditor
 from meshd.control.ca.bans import IDENTITY, NODE, SERIAL, Ban, Bans, active_bans, check_name, node_names
 from meshd.errors import ConfigError, IdentityError
 from meshd.protocol.messages.operator import BanRequest
+from meshd.protocol.messages.returns import RETURN_PERIOD
 from tests.support.mesh.control import LOCAL_SECRET, RunningControl
 from tests.support.mesh.control_client import REGISTRATION, Client, audit_lines, identity_of, request
 
@@ -177,7 +178,7 @@ def test_only_an_old_directory_with_the_same_time_is_not_read_again(tmp_path, mo
 
 def test_only_the_ban_of_expired_certificates_ends():
     bans = (Ban(NODE, "a", 0), Ban(SERIAL, "b", 0, serials={"1": 1, "2": 3}), Ban(SERIAL, "c", 0, serials={"1": 1}))
-    assert active_bans(bans, 2) == bans[:2]
+    assert active_bans(bans, 2 + RETURN_PERIOD) == bans[:2]
 
 
 def test_too_many_bans_are_an_error_and_a_temporary_file_is_no_ban(tmp_path, monkeypatch):

@@ -26,6 +26,7 @@ from meshd.app.proxy.route import find_route
 from meshd.app.proxy.status import ProxyStatus
 from meshd.app.settings import ControlAccess, ProxySettings, Workload
 from meshd.app.state import remember_control
+from meshd.certs.spiffe.svid import Identity
 from meshd.certs.x509.keygen import ChildKeyMaker
 from meshd.net.address import Address
 from meshd.net.owners import run_job
@@ -143,7 +144,7 @@ def create_control_source(
     Raises:
         ConfigError: the state directory is not valid.
     """
-    _seed_identity(access, identity, parts.deps.wall_clock())
+    expired = _seed_identity(access, identity, parts.deps.wall_clock())
 
     def on_joined() -> None:
         # Without a certificate, a restart must not expect this control plane.
@@ -169,12 +170,12 @@ def create_control_source(
         calls=CallReports(parts.engine, parts.data_plane, uses_envoy=uses_envoy),
     )
     agent_deps = _agent_dependencies(access, identity, settings, parts.deps)
-    agent = Agent(_agent_config(access, identity), agent_deps, callbacks, parts.credentials)
+    agent = Agent(_agent_config(access, identity, expired), agent_deps, callbacks, parts.credentials)
     parts.lease_store.current = agent
     return ControlSource(agent, parts.status, _may_load_filters(settings, parts.deps))
 
 
-def _agent_config(access: ControlAccess, identity: NodeIdentity) -> AgentConfig:
+def _agent_config(access: ControlAccess, identity: NodeIdentity, expired: tuple[Identity, ...]) -> AgentConfig:
     control, *others = access.addresses
     return AgentConfig(
         control=control,
@@ -188,6 +189,7 @@ def _agent_config(access: ControlAccess, identity: NodeIdentity) -> AgentConfig:
         trust_bundle=access.trust_bundle,
         ca_hash=access.ca_hash,
         state_dir=identity.state,
+        expired_identities=expired,
     )
 
 
@@ -220,17 +222,18 @@ def _may_load_filters(settings: ProxySettings, deps: ProcessDependencies) -> boo
     return not deps.resources.has_predecessor
 
 
-def _seed_identity(access: ControlAccess, identity: NodeIdentity, now: float) -> None:
-    """On a machine that has joined, give the proxy the identity that the machine has for it."""
+def _seed_identity(access: ControlAccess, identity: NodeIdentity, now: float) -> tuple[Identity, ...]:
+    """On a machine that has joined, give the proxy the identity that the machine has for it, or return expired ones."""
     if identity.state is None:
-        return
+        return ()
     if access.identity is not None:
         # Other machines need not load this module.
         from meshd.app.proxy.identity import seed_proxy_identity
 
-        seed_proxy_identity(access, identity.state, now)
-    elif not access.token and has_joined(os.environ):
+        return seed_proxy_identity(access, identity.state, now)
+    if not access.token and has_joined(os.environ):
         from meshd.app.proxy.identity import seed_for_control_flag
 
         workload = Workload(identity.namespace, identity.service_account)
-        seed_for_control_flag(access, workload, identity.state, now, os.environ)
+        return seed_for_control_flag(access, workload, identity.state, now, os.environ)
+    return ()

@@ -11,7 +11,13 @@ import trio
 
 from meshd.config.kinds.conversion import suggestion
 from meshd.config.model.discovery.localities import CLUSTER
-from meshd.config.model.hosts import POD_SUFFIXES, matches_pod_of_proxy, service_aliases, service_host
+from meshd.config.model.hosts import (
+    POD_SUFFIXES,
+    matches_pod_of_proxy,
+    matches_proxy_name,
+    service_aliases,
+    service_host,
+)
 from meshd.config.model.mesh import Mesh
 from meshd.control.api.context import ApiContext, ListNodes
 from meshd.control.api.operator.bans import BanApi
@@ -19,6 +25,7 @@ from meshd.control.api.operator.roles import Operator, OperatorHandler, Role
 from meshd.control.api.operator.serving import gateway_nodes, serving_proxies, unserved_gateways
 from meshd.control.api.requests import Handler, Refusal, Request, Response, Routes, uncached_response
 from meshd.control.api.served_certs import MAX_LISTED_CERTIFICATES, CertificateJudge
+from meshd.control.ca.last_keys import LastKey
 from meshd.control.ca.tokens import DEFAULT_TTL, Token
 from meshd.control.health.notifications.receiver import PostFailed
 from meshd.control.instances.summary import instance_statuses
@@ -26,6 +33,7 @@ from meshd.control.publisher import STALE_TIMEOUT
 from meshd.control.quotas.api import QuotaUsageApi
 from meshd.control.registry.status import (
     Node,
+    NodeKey,
     absent_agents,
     ejection_counts,
     named_nodes,
@@ -148,6 +156,7 @@ class OperatorApiHandlers:
     ) -> None:
         self._context = context
         self._version_of = version_of
+        self._list_nodes = list_nodes
         self._judge = CertificateJudge()
         self.quotas = QuotaUsageApi(context.counters, context.audit.write, context.calls.secret_names)
         self.changes = _change_api(context, version_of)
@@ -287,7 +296,8 @@ class OperatorApiHandlers:
         )
         response = await self._forget_name(message.service, message.namespace)
         if response.host or response.proxies or response.control_planes:
-            return Response(200, write(attrs.evolve(response, proxies=response.proxies[:MAX_LISTED_NAMES])))
+            proxies = tuple(dict.fromkeys(response.proxies))[:MAX_LISTED_NAMES]
+            return Response(200, write(attrs.evolve(response, proxies=proxies)))
         if self._context.nodes.may_return(message.service):
             wait = f"try again in {self._context.nodes.limits.ttl:.0f} seconds"
             raise Refusal(400, "not_gone", f"{message.service} is not connected, but it may be restarting; {wait}")
@@ -298,14 +308,38 @@ class OperatorApiHandlers:
         """A name means a machine only if no service or workload has it."""
         context, silent = self._context, self._context.nodes.silent
         host, proxies = context.services.forget(name, namespace), silent.forget(name, namespace)
+        proxies += await self._forget_keys(name, namespace, by_pod=False)
         if host or proxies:
             return ForgetResponse(host, proxies)
         # A node agent has no other name than that of its machine.
-        agents = context.agents.forget(name)
+        agents = context.agents.forget(name) + await self._forget_agent_key(name)
         if self._is_in_use(name, namespace):
             return ForgetResponse("", agents)
-        proxies = (*silent.forget(name, namespace, by_pod=True), *agents)
-        return ForgetResponse("", proxies, await self._forget_peers(name))
+        proxies = silent.forget(name, namespace, by_pod=True) + await self._forget_keys(name, namespace, by_pod=True)
+        return ForgetResponse("", proxies + agents, await self._forget_peers(name))
+
+    async def _forget_keys(self, name: str, namespace: str, *, by_pod: bool) -> tuple[str, ...]:
+        """Keep the stopped proxies with this name from returning. They are silent for only a day, or not at all."""
+        nodes = self._context.nodes
+
+        def is_forgotten(record: LastKey) -> bool:
+            key = NodeKey(record.identity, record.name)
+            is_stopped = bool(record.namespace) and nodes.get(key) is None and key not in nodes.remote_connected
+            return is_stopped and matches_proxy_name(record, name, namespace, by_pod=by_pod)
+
+        return tuple(f"{each.name}.{each.namespace}" for each in await self._context.issuer.forget_keys(is_forgotten))
+
+    async def _forget_agent_key(self, name: str) -> tuple[str, ...]:
+        def is_agent(record: LastKey) -> bool:
+            return record.name == name and not record.namespace
+
+        issuer = self._context.issuer
+        if not issuer.find_keys(is_agent):
+            return ()
+        mesh = await self._list_nodes()
+        if name in {each.name for each in mesh.nodes} - {each.name for each in mesh.absent}:
+            return ()
+        return tuple(each.name for each in await issuer.forget_keys(is_agent))
 
     def _is_in_use(self, name: str, namespace: str) -> bool:
         """Whether a declared service or a registered workload has this name."""
