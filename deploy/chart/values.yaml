@@ -123,7 +123,7 @@ control:
   # Whether each Gateway of the Kubernetes Gateway API gets its own proxies and its own load balancer. The control plane then
   # has permission to create Deployments, Services and service accounts in all namespaces.
   deployGateways: true
-  # A load balancer for clusters that have no control plane of their own.
+  # A load balancer for machines outside the cluster, and for clusters that have no control plane of their own.
   exposed: false
   resources:
     requests: {cpu: 100m, memory: 256Mi}
@@ -174,6 +174,9 @@ gateway:
   ports: []
   # More ports of the Service, for TCP servers or tcp-services, as in [{port: 22, nodePort: 30022}].
   extraPorts: []
+  # Accepts the tunnels of machines behind NAT and of `meshd intercept`. The value is the address at which they reach the
+  # Service, as in edge.example.com:15009. They also need control.exposed. With NodePort, choose a port for nodes.
+  tunnels: ""
   # What a cloud is told about its load balancer.
   serviceAnnotations: {}
   serviceLabels: {}

@@ -227,6 +227,13 @@ def test_the_service_of_the_gateway_can_have_more_ports() -> None:
     assert found[2:] == [{"name": "tcp-22", "port": 22}, ports[1]]
 
 
+@pytest.mark.parametrize(("kind", "node_port"), [("LoadBalancer", {}), ("NodePort", {"nodePort": 30009})])
+def test_a_gateway_can_take_tunnels(kind: str, node_port: dict[str, int]) -> None:
+    found = rendered(gateway={"tunnels": "[2001:db8::1]:30009", "serviceType": kind})
+    assert found["Service", "meshd-gateway"]["spec"]["ports"][-1] == {"name": "tcp-tunnels", "port": 30009, **node_port}
+    assert "--tunnels=[2001:db8::1]:30009" in pod_of(found, "meshd-gateway")["containers"][0]["args"]
+
+
 def test_a_gateway_can_be_left_out() -> None:
     assert ("Deployment", "meshd-gateway") not in rendered(gateway={"enabled": False})
 

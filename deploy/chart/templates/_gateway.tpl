@@ -191,6 +191,9 @@ spec:
         {{- if $values.envoy }}
         - --envoy=/var/lib/meshd/envoy
         {{- end }}
+        {{- with $values.tunnels }}
+        - {{ printf "--tunnels=%s" . | quote }}
+        {{- end }}
         - --limit=drain-grace=$(DRAIN_GRACE)
         {{- range $key, $value := merge $labels $place }}
         - --label={{ $key }}={{ $value }}

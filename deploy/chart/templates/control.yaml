@@ -185,7 +185,7 @@ spec:
 {{- include "meshd.availability" (list . "meshd-control" .Values.control) }}
 {{- if .Values.control.exposed }}
 ---
-# For clusters that have no control plane of their own
+# For machines outside the cluster, and for clusters that have no control plane of their own
 apiVersion: v1
 kind: Service
 metadata:

@@ -32,5 +32,13 @@ spec:
   {{- range .extraPorts }}
   - {{ merge (deepCopy .) (dict "name" (printf "tcp-%d" (int .port))) | toJson }}
   {{- end }}
+  {{- if .tunnels }}
+  {{- $port := .tunnels | splitList ":" | last }}
+  - name: tcp-tunnels
+    port: {{ $port }}
+    {{- if eq .serviceType "NodePort" }}
+    nodePort: {{ $port }}
+    {{- end }}
+  {{- end }}
 {{- include "meshd.gateway" (list $ $name $values .podLabels) }}
 {{- end }}
