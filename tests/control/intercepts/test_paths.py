@@ -10,7 +10,8 @@ from tests.support.mesh.intercepts import SHOP, SITE, Laptop, audit, intercept_l
 
 HOOKS = ("/api/webhooks",)
 TO_API = SITE.replace("host: web", "host: api").replace(
-    "timeout: 5s", "timeout: 5s, headers: {response: {set: {cache-control: max-age=600}}}"
+    "timeout: 5s",
+    "match: [{uri: {prefix: /}}], rewrite: {uri: /api/}, timeout: 5s, headers: {response: {set: {cache-control: max-age=600}}}",
 )
 SECOND_SERVICE = """
 apiVersion: v1
@@ -38,7 +39,7 @@ async def test_all_requests_below_the_path_reach_the_laptop(mesh: Mesh):
 async def test_these_requests_are_those_of_a_developer(mesh: Mesh):
     gateway = await open_shop(mesh, site=TO_API)
     await Laptop(mesh, "ann", respond(500, delay=7)).intercept("api", paths=HOOKS)
-    answer = await gateway.call(f"POST {SHOP}/api/webhooks/stripe", timeout=20)
+    answer = await gateway.call(f"POST {SHOP}/webhooks/stripe", timeout=20)
     answer.expect(status=500, headers={"cache-control": "private, no-store", "x-meshd-served-by": "intercept of ann"})
     (await mesh.call("web", "POST http://api/api/webhooks", timeout=20)).expect(status=500)
     (await gateway.call(f"GET {SHOP}/")).expect(body="api", headers={"cache-control": "max-age=600"})
