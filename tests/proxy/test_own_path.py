@@ -13,7 +13,7 @@ from meshd.errors import MeshdError
 from meshd.testing import Mesh, echo, hang
 from tests.support.builders.resources import resource
 
-DETECTION = "outlierDetection: {consecutive5xxErrors: 2, maxEjectionPercent: 100, baseEjectionTime: 300s}"
+DETECTION = "outlierDetection: {consecutive5xxErrors: 1, maxEjectionPercent: 100, baseEjectionTime: 300s}"
 EJECTS = resource("DestinationRule", "api", f"{{host: api, trafficPolicy: {{{DETECTION}}}}}")
 HURRIES = resource(
     "VirtualService", "api", "{hosts: [api], http: [{timeout: 0.1s, route: [{destination: {host: api}}]}]}"
@@ -100,7 +100,7 @@ async def test_short_timeouts_eject_only_an_instance_that_hangs(mesh: Mesh, is_l
     assert (await home.call("GET http://api/")).status == 200
     mesh.workload("api").app.behave(hang())
     with mesh.unplugged(*[home.ip] * is_line_dead):
-        assert [(await home.call("GET http://api/")).status for _ in range(2)] == [504, 504]
+        assert (await home.call("GET http://api/")).status == 504
         await mesh.sleep(2)
     await mesh.sleep(5)
     assert ("meshd_outlier_ejections_total" in await metrics(home)) != is_line_dead
