@@ -302,6 +302,11 @@ class Channel:
         """Whether a new connection may reach another control plane. A load balancer may hide several behind one address."""
         self._heartbeats = _Heartbeats()
 
+    @property
+    def is_open(self) -> bool:
+        """Whether it has an idle connection that its control plane has not closed."""
+        return self._client is not None and self._client.is_available()
+
     def close(self) -> None:
         """Close the connection, if there is one."""
         if self._client is not None:
@@ -492,6 +497,8 @@ class Channel:
 EXPECTED_ERRORS = (Unreachable, ControlError, IdentityError, ConfigError)
 """The errors that the loops of an agent handle."""
 REJOIN_ACTIVITY = "rejoining"
+MAX_REDIALS = 8
+"""New connections in search of the replica that has a registration. A load balancer may choose one at random."""
 FAILOVER_DELAY = 0.05
 """Seconds until the next control plane is tried."""
 

@@ -9,11 +9,13 @@ import logging
 from collections.abc import Awaitable, Callable
 from typing import NoReturn
 
+import attrs
 import trio
 
 from meshd.agent.callbacks import ReportHeaders
 from meshd.agent.client import (
     EXPECTED_ERRORS,
+    MAX_REDIALS,
     REJOIN_ACTIVITY,
     Channel,
     ControlClient,
@@ -75,6 +77,12 @@ class ProxyRegistrar:
         self._renew_now = trio.Event()
         self._renewed_early = False
         self._accepted = trio.Event()
+        self._channel: Channel | None = None
+
+    @property
+    def is_connected(self) -> bool:
+        """Whether the control plane that has accepted the last registration still runs."""
+        return self.failing_since is None and self._channel is not None and self._channel.is_open
 
     async def wait_known(self) -> None:
         """Wait until the control plane has our registration."""
@@ -95,7 +103,7 @@ class ProxyRegistrar:
 
     async def run(self, channel: Channel) -> NoReturn:
         """Register, and renew the registration, until cancelled."""
-        failures = 0
+        failures, self._channel = 0, channel
         while True:
             self._renew_now, started = trio.Event(), trio.current_time()
             try:
@@ -168,7 +176,7 @@ class ProxyRegistrar:
             return
         request = ControlPlaneRequest(b"DELETE", "/v1/registration", timeout=self._config.limits.leave_timeout)
         try:
-            await channel.request(request)
+            await _send_to_own_replica(channel, request)
             self.registered = False
         except EXPECTED_ERRORS as error:
             log.info(
@@ -177,3 +185,19 @@ class ProxyRegistrar:
             )
         finally:
             channel.close()
+
+
+async def _send_to_own_replica(channel: Channel, request: ControlPlaneRequest) -> None:
+    """Repeat a request on new connections, within its timeout, while another replica has the registration."""
+    deadline = trio.current_time() + request.timeout
+    for redials_left in reversed(range(MAX_REDIALS)):
+        try:
+            await channel.request(request)
+        except ControlError as error:
+            remaining = deadline - trio.current_time()
+            if error.code != "other_replica" or not redials_left or remaining <= 0:
+                raise
+            channel.close()
+            request = attrs.evolve(request, timeout=remaining)
+        else:
+            return

@@ -28,6 +28,7 @@ import trio
 from meshd.agent.callbacks import ProxyCallbacks, ReportHeaders
 from meshd.agent.client import (
     EXPECTED_ERRORS,
+    MAX_REDIALS,
     REJOIN_ACTIVITY,
     Channel,
     ControlClient,
@@ -465,7 +466,7 @@ class Agent:
         await self._enrolment.join_when_reachable(channel)
 
     async def _poll(self, channel: Channel, fetch_page: FetchPage | None) -> None:
-        failures = 0
+        failures = redials = 0
         await self._wait_known()
         while True:
             await self._save_again()
@@ -475,13 +476,18 @@ class Agent:
                 if result.recall_query or result.tap_queries or result.page_queries:
                     await self._answer_queries(channel, result, fetch_page)
                 self._contact.worked("poll", REJOIN_ACTIVITY)
-                failures = 0
+                failures = redials = 0
             except EXPECTED_ERRORS as error:
+                is_unregistered = isinstance(error, ControlError) and error.code == "unregistered"
+                if is_unregistered and redials < MAX_REDIALS and self._registrars[self._failover.current].is_connected:
+                    # A load balancer has chosen another replica. A second registration there would never be renewed.
+                    redials += 1
+                    channel.close()
+                    continue
                 failures += 1
                 self._contact.failed("poll", error, failures)
                 if failures >= len(self._failover):
                     self._poller.use_saved()
-                is_unregistered = isinstance(error, ControlError) and error.code == "unregistered"
                 # The control plane may have been restarted or replaced. Register again on this connection.
                 if is_unregistered and await self._register_on(channel) and failures == 1:
                     continue

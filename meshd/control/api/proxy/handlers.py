@@ -226,6 +226,8 @@ class ProxyApi:
         _, key = self._identify(request)
         if self._nodes.remove(key):
             self._publisher.wake()
+        elif key in self._nodes.remote:
+            raise Refusal(409, "other_replica", f"the proxy {key.name} is registered at another control plane")
         return Response(204, headers=())
 
     async def config(self, request: Request) -> Response:
