@@ -48,7 +48,8 @@ def complete_row(row: Mapping[str, Any], ordered_by: str) -> dict[str, str]:
 def trust_instructions(row: Mapping[str, str]) -> str:
     """How clients on this machine trust the local CA of a row."""
     path, introduction = row["root_file"], "Clients must trust its root once:"
-    if not _has_content(Path(path), row["root"]) or "SUDO_USER" in os.environ:
+    # With sudo or in a container, the user's clients cannot read the file.
+    if not _has_content(Path(path), row["root"]) or {"SUDO_USER", "MESHD_CONTAINER"} & os.environ.keys():
         path = SAVED_ROOT
         introduction = f"Save its root with `meshd cert local-ca > {path}`, and let clients trust it once:"
     return f"{introduction}\n{trust_text(row['root'], path, sys.platform)}"
