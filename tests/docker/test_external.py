@@ -46,7 +46,7 @@ server.serve_forever()
 PROVIDER = """
     ip netns add provider; ip link add api0 up type veth peer name eth0 netns provider; ip -n provider link set eth0 up
     ip addr add 198.51.100.1/24 dev api0; ip -n provider addr add 198.51.100.7/24 dev eth0
-    cat >api.py; ip netns exec provider setsid python3 api.py >api.log 2>&1 </dev/null &
+    cat >api.py; ip netns exec provider setsid --fork /usr/bin/python3 api.py >api.log 2>&1 </dev/null
 """
 MESHD = "docker compose exec -T mesh meshd"
 
@@ -62,6 +62,7 @@ def test_one_service_gets_a_streaming_api_and_a_new_key(tmp_path):
         engine.run("cat >api.pem", server.key_pem + server.chain_pem)
         engine.run("umask 022; cat >mesh/ca.pem", ca.root_pem)
         engine.run(PROVIDER, API)
+        engine.until("cat api.log; ip netns exec provider ss --listening --tcp --numeric", ":443")
         engine.run("echo COMPOSE_PROJECT_NAME=meshd >.env; mv deploy/compose.yaml .; docker compose up --detach --wait")
         engine.run("mkdir shop; cd shop; cat >compose.yaml; docker compose up --detach", PROJECT)
         engine.until(f"{MESHD} proxy-status", "worker.*SYNCED")

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import textwrap
-from contextlib import suppress
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
 
 import attrs
 import pytest
@@ -27,6 +28,7 @@ from tests.support.builders.resources import static_service
 from tests.support.builders.tls import CA, IdentityHolder, issue, openssl_hello, proxy_tls
 from tests.support.fakes.backends import Answer, FakeUpstream, answer
 from tests.support.mesh.engine import RunningProxy
+from tests.support.mesh.intercepts import Laptop, open_shop
 
 HOST, ADDRESS, OTHER = "api.pay.test", "10.0.0.7", "10.0.0.8"
 KEY = "sk_first"
@@ -304,24 +306,45 @@ spec: {selector: {istio: edge}, servers: [{port: {number: 80, name: http, protoc
     assert has_endpoints == has_key == bool(cluster.secret_headers) == (account == "edge")
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("caller", ["worker", "web"])
-async def test_a_running_mesh_with_services_on_demand(mesh, caller):
-    others = "".join(static_service(f"s{number}.test", OTHER) for number in range(MIN_PACKED_CLUSTERS))
-    mesh.names[HOST] = (ADDRESS,)
+@asynccontextmanager
+async def open_api(mesh) -> AsyncIterator[FakeUpstream]:
     now = mesh.wall_clock()
     server = tls_server(CA.issue(None, dns=[HOST], not_before=now - 3600, not_after=now + 3600))
     api = FakeUpstream(context=lambda: server)
+    mesh.names[HOST] = (ADDRESS,)
     async with trio.open_nursery() as nursery:
         await nursery.start(api.run, mesh.network.machine(ADDRESS), Address(ADDRESS, 443))
-        mesh.put(others + API, "api.yaml")
-        mesh.service(caller)
+        yield api
+        nursery.cancel_scope.cancel()
+
+
+@pytest.mark.slow
+async def test_a_running_mesh_with_services_on_demand(mesh):
+    others = "".join(static_service(f"s{number}.test", OTHER) for number in range(MIN_PACKED_CLUSTERS))
+    mesh.service("worker")
+    mesh.service("web")
+    async with open_api(mesh) as api:
         for key in (KEY, "sk_second"):
             mesh.put(others + API.replace(KEY, key), "api.yaml")
             await mesh.settled()
-            (await mesh.workload(caller).call(f"GET http://{HOST}/")).expect(status=200 if caller == "worker" else 403)
-        nursery.cancel_scope.cancel()
-    assert keys_at(api) == ([b"Bearer sk_first", b"Bearer sk_second"] if caller == "worker" else [])
+            (await mesh.call("worker", f"GET http://{HOST}/")).expect(status=200)
+            (await mesh.call("web", f"GET http://{HOST}/")).expect(status=403)
+    assert keys_at(api) == [b"Bearer sk_first", b"Bearer sk_second"]
+
+
+@pytest.mark.slow
+async def test_a_running_intercept_gets_the_key_only_while_that_is_allowed(mesh):
+    text = API.replace("default", "staging").replace("{name: pay}", "{name: pay, namespace: staging}")
+    await open_shop(mesh)
+    laptop = await Laptop(mesh, "alice").intercept("api")
+    async with open_api(mesh) as api:
+        for is_allowed in (False, True, False):
+            mesh.put(text.replace("[worker]", f"[api]\n  allowIntercepts: {str(is_allowed).lower()}"), "api.yaml")
+            await mesh.settled()
+            await trio.sleep(5)
+            (await laptop.call(f"GET http://{HOST}/")).expect(status=200 if is_allowed else 403)
+            assert bool(laptop.sidecar.engine.runtime.read_secret("credential://staging/pay")) == is_allowed
+    assert keys_at(api) == [b"Bearer sk_first"]
 
 
 def test_a_policy_reaches_as_far_as_its_service_entry():
