@@ -12,6 +12,7 @@ from typing import Final
 import attrs
 import typer
 
+from meshd.cli.analyze.verdict import REFUSAL_CODES
 from meshd.cli.clients.changes import after_change
 from meshd.cli.config.client import send_request
 from meshd.cli.config.output import finish_change, send_change
@@ -24,8 +25,15 @@ from meshd.config.model.secrets import credential_problem
 from meshd.disk import bounded
 from meshd.errors import MeshdError
 from meshd.pem import CERTIFICATE, decode_pem, pem_problem
-from meshd.protocol.messages.operator import ChangeRequest, ObjectRow, ObjectsRequest, ObjectsResponse, SentText
-from meshd.protocol.messages.proxy import NodesResponse
+from meshd.protocol.messages.operator import (
+    ChangeRequest,
+    FindingRow,
+    ObjectRow,
+    ObjectsRequest,
+    ObjectsResponse,
+    SentText,
+)
+from meshd.protocol.messages.proxy import NodesResponse, is_name
 from meshd.protocol.snapshot.formats import EGRESS_GATE
 from meshd.text import NotText, first_names, printable, read_text
 
@@ -119,6 +127,9 @@ class Configuration:
         """The plan of ``meshd external add``. ``services`` are the values of ``--for``."""
         nodes = send_request(self.control, NodesResponse, "nodes").nodes
         names = [name.strip().lower() for text in services for name in text.split(",")]
+        for name in names:
+            if not all(map(is_name, name.split("/", 1))):
+                raise typer.BadParameter(f"{name!r} is not the name of a service", param_hint="--for")
         accounts, notes = find_accounts(names, namespace, nodes)
         plan = ExternalApi(host, namespace, self.rows).add(attrs.evolve(options, accounts=accounts), force=force)
         return attrs.evolve(plan, notes=(*notes, *plan.notes))
@@ -142,8 +153,12 @@ class Configuration:
             version = response.version
             finish_change(response, self.control, dry_run=dry_run, wait=wait, timeout=timeout)
 
-    def check_releases(self, plan: Plan) -> None:
-        """Fail if a proxy refuses the host, because it cannot add the key."""
+    def check_calls(self, plan: Plan) -> None:
+        """Fail if a proxy of a named service refuses the host."""
+        findings = send_request(self.control, tuple[FindingRow, ...], "findings?wait=1")
+        for finding in findings:
+            if finding.origin == plan.policy and finding.code in REFUSAL_CODES:
+                raise MeshdError(printable(f"the change is stored, but calls fail: {finding.message}"))
         # COMPAT(0.9.0): such a proxy runs the change, so a wait succeeds.
         behind = send_request(self.control, NodesResponse, "nodes").behind
         old = [node for node in behind if EGRESS_GATE.name in node.left_out]

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated, NamedTuple
 
 import typer
 
-from meshd.cli.config.output import DryRunOption, TimeoutOption
+from meshd.cli.config.output import STORED, DryRunOption, TimeoutOption
 from meshd.cli.options import parsers, shared
 from meshd.cli.options.shared import expand_flag_groups
 from meshd.cli.output import OutputOption, emit
@@ -113,6 +113,7 @@ def add(
 
     Example: meshd external add api.pay.example.com --for worker --bearer-file key.txt
     """
+    from meshd.cli.clients.changes import after_change
     from meshd.cli.external import client
 
     if print_keys and not dry_run:
@@ -126,7 +127,8 @@ def add(
         return
     configuration.send(plan, force=force, dry_run=False, wait=wait, timeout=timeout)
     if wait:
-        configuration.check_releases(plan)
+        with after_change(bool(plan.writes), STORED):
+            configuration.check_calls(plan)
 
 
 @app.command("list")

@@ -71,6 +71,8 @@ class Plan:
     notes: tuple[str, ...] = ()
     key_holders: tuple[str, ...] = ()
     """The service accounts whose proxies must add a key."""
+    policy: str = ""
+    """The EgressPolicy, as findings name it."""
 
 
 @attrs.frozen
@@ -106,7 +108,8 @@ class ExternalApi:
         deletions = tuple(map(_name_of, filter(None, unused)))
         holders = specs[POLICY].get("serviceAccounts", ()) if "keys" in specs[POLICY] else ()
         key_holders = tuple(full_account(name, self.namespace) for name in holders)
-        return Plan(tuple(resources), tuple(changed), deletions, notes, key_holders)
+        policy = f"{POLICY} {self.namespace}/{self.name}"
+        return Plan(tuple(resources), tuple(changed), deletions, notes, key_holders, policy)
 
     def remove(self) -> Plan:
         """Delete its resources and keys.

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import io
+import json
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
 import typer
 
-from meshd.cli.external.client import parse_host, read_ca_certificates, read_keys
+from meshd.cli.external.client import Configuration, parse_host, read_ca_certificates, read_keys
+from meshd.cli.external.plan import Plan
 from meshd.errors import MeshdError
 from tests.support.builders.tls import issue
 
@@ -73,3 +76,12 @@ def test_hosts():
     ):
         with pytest.raises(typer.BadParameter):
             parse_host(text)
+
+
+@pytest.mark.parametrize(("origin", "fails"), [("EgressPolicy default/a", True), ("EgressPolicy default/b", False)])
+def test_a_change_fails_if_proxies_refuse_its_host(console, origin, fails):
+    finding = {"code": "MD0254", "level": "Warning", "message": "Envoy cannot", "origin": origin}
+    console.answers["/debug/findings"] = (200, json.dumps([finding]).encode())
+    console.answers["/debug/nodes"] = (200, b'{"nodes": []}')
+    with pytest.raises(MeshdError, match="Envoy cannot") if fails else nullcontext():
+        Configuration(console.url, [], "").check_calls(Plan(policy="EgressPolicy default/a"))

@@ -10,6 +10,7 @@ SHOWING = {
     "cert local-ca": "",
     "completion": "bash",
     "create-remote-secret": "--name west --server https://west.example --file secret.json",
+    "external list": "",
     "get": "",
     "graph": "",
     "history": "",
