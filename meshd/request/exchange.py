@@ -355,8 +355,7 @@ class Exchange:
         self.bytes_sent = 0
         self.grpc = False
         self.grpc_status = -1
-        self.response_headers: Headers | None = None
-        """The sent response headers, for the access log."""
+        self.response_headers: Headers | None = None  # As they were sent, for the access log.
         self.response_trailers: Headers | None = None
         self.metadata: Mapping[str, Mapping[str, Any]] = {}
         """Data of filters for the access log, by their names in Envoy."""
@@ -365,8 +364,7 @@ class Exchange:
         self.claimed_client = b""  # The x-real-ip and forwarded that a gateway has removed as untrusted.
         self.trace: Trace | None = None
         """The trace. Only requests that are sent to a collector have one."""
-        self.is_marked = False
-        """Whether it is a developer's exchange: see ``CompiledSnapshot.for_developers``."""
+        self.is_marked = False  # See ``mark``.
         self.reroute = False
         """Set by a filter that changed values on which the route depends. The route is then selected again."""
         self._states: dict[type, Any] | None = None
@@ -452,7 +450,7 @@ class Exchange:
         return _ready(None)
 
     def mark(self) -> None:
-        """Make it a developer's exchange, before its upstream is chosen. Idempotent."""
+        """Make it a developer's exchange (``CompiledSnapshot.for_developers``), before its upstream is chosen."""
         self.is_marked = True
 
     def update_route(self) -> None:

@@ -91,12 +91,10 @@ def forward(
         exchange.keep_head()
         target.edit_request(exchange, exchange.request)
     if intercepts is not None:
-        intercepts.classify(exchange)
+        plan, create_attempts = _plan_marked(exchange, intercepts, plan, create_attempts)
         config = exchange.config
     upstream = config.upstreams.get(target.cluster) or config.upstream(target.cluster)
     called = exchange.connection.local
-    if config.is_for_developers and intercepts is not None and upstream is not None:
-        plan, create_attempts = _plan_marked(exchange, intercepts, upstream, plan, create_attempts)
     if upstream is None:
         response = _respond_missing_cluster(exchange, target, plan)
     elif isinstance(called, InstanceDestination) and called.instance.is_meant(authority, upstream.cluster):
@@ -141,17 +139,16 @@ async def _call_instance(attempts: _InstanceAttempts) -> Response:
 
 
 def _plan_marked(
-    exchange: ProxyExchange,
-    intercepts: Intercepts,
-    upstream: Upstream,
-    plan: RoutePlan,
-    create_attempts: AttemptsFactory | None,
+    exchange: ProxyExchange, intercepts: Intercepts, plan: RoutePlan, create_attempts: AttemptsFactory | None
 ) -> tuple[RoutePlan, AttemptsFactory | None]:
-    """The plan and the attempts of a developer's request (``intercepts.py``)."""
+    """The same plan and attempts, unless the request is a developer's (``intercepts.py``)."""
+    intercepts.classify(exchange)
+    if not exchange.is_marked:
+        return plan, create_attempts
     retry = plan.retry
     if retry is not None and retry.policy.per_try_timeout:
         retry = RetryPlan.of(attrs.evolve(retry.policy, per_try_timeout=0.0))
-    intercept = intercepts.diversion(exchange.request, upstream.cluster.name)
+    intercept = intercepts.diversion(exchange.request, exchange.cluster)
     tunnel = None if intercept is None else exchange.config.upstream(intercept.cluster)
     if intercept is not None and tunnel is not None:
         create_attempts = partial(_DivertedAttempts, intercepts=intercepts, tunnel=tunnel, operator=intercept.operator)
