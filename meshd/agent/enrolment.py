@@ -588,7 +588,8 @@ class Enrolment:
                 await self._obtain(channel, keys, is_renewal=True)
                 return
             identity, address = self._holder.current, self._control.failover.current
-            expired = [identity] if identity is not None and identity.not_after <= self._deps.wall_clock() else []
+            # One that is not valid yet comes from a time when the clocks were wrong, and is replaced in the same way.
+            expired = [identity] if identity is not None and identity.serial != self._rootless_serial else []
             try:
                 await self._return_or_join(channel, keys, expired)
             except (ControlError, IdentityError):

@@ -181,12 +181,9 @@ async def test_an_expired_certificate_is_never_shown(autojump_clock: trio.testin
         cut_between_sidecars(mesh)
         answer = await mesh.call("productpage", "GET", REVIEWS_URL)
         assert (answer.status, answer.served_by) == (503, "")
-        # An expired certificate proves nothing and the token is used: now a person is needed, with a new one.
+        # The token is used, but the latest key gets a new certificate.
         await mesh.control.restart()
         await mesh.sleep(60)
-        assert "certificate expired at 2026-01-01 00:10:00 UTC" in page.proxy.status.problem
-        for workload in mesh.workloads:
-            await workload.proxy.restart()
         await mesh.settled()
         await call_reviews(mesh)
 

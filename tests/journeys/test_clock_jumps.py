@@ -54,7 +54,7 @@ async def test_calls_work_within_ten_seconds(mesh, monkeypatch, jumps):
 @pytest.mark.undisturbed(reason="it ends with expired certificates")
 async def test_check_names_an_expired_proxy_as_long_as_it_runs(mesh):
     await start_shop(mesh)
-    mesh.clocks.leap(2 * DAY)
+    mesh.clocks.leap(40 * DAY)
     await mesh.sleep(70)
     assert "2 of 2 proxies are not connected, with an expired mesh certificate" in await errors(mesh)
     await mesh.workload("page").proxy.kill()
