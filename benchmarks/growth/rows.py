@@ -75,6 +75,7 @@ PROPOSES = (0, 65)
 """65 means that there is nothing to propose."""
 CREATE, DELETE = "apply -f new.yaml", "delete -f new.yaml"
 PUBLISH, UNPUBLISH = "publish $name.$namespace shop.localhost --no-cert", "unpublish shop.localhost"
+ADD_API, REMOVE_API = "external add api.example.com --for $name.$namespace", "external remove api.example.com"
 BAN, UNBAN = "cert ban default/probe", "cert unban default/probe"
 ADD_OPERATOR, REMOVE_OPERATOR = "operator add anna --role viewer", "operator remove anna"
 BACKUP = "backup $unique.tar.gz --store store --state state"
@@ -147,6 +148,7 @@ ROWS = (
     one("edit virtualservice $name -n $namespace", codes=JUDGES),
     one("propose policies $name.$namespace"),
     one("publish"),
+    one("external list"),
     one("history"),
     one("wait"),
     one("proxy-status"),
@@ -194,6 +196,9 @@ ROWS = (
     attrs.evolve(page("/debug/rollback", {"dry_run": True}), before=(CREATE,), after=(DELETE,)),
     change(PUBLISH, after=(UNPUBLISH,)),
     change(UNPUBLISH, before=(PUBLISH,)),
+    # Each other sidecar learns that it may not call the host.
+    Row(ADD_API, after=(REMOVE_API,)),
+    Row(REMOVE_API, before=(ADD_API,)),
     Row("reload $pid"),
     # On a busy machine, the replay of recent calls exceeds its time limit.
     Row("apply -f all-new.yaml", codes=(0, 4), after=("delete -f all-new.yaml",)),

@@ -333,16 +333,14 @@ class Exchange:
         self.upstream_service_time_ms = -1
         self.downstream_peer: Peer | None = None
         self.attempts = 0
-        self.counts_attempts = True
-        """Whether the server gets the number of the attempt in a header."""
+        self.counts_attempts = True  # Whether the server gets the number of the attempt in a header.
         self.tries: tuple[tuple[str, str, float], ...] = ()
         """The earlier attempts: for each, the host, the result, and the duration in seconds."""
         self.status = 0
         self.flags: list[ResponseFlag] = []
         self.detail = ""
         self.reason = ""
-        self.answered_by = ""
-        """The filter that sent the response instead of the server, by its name in ``policy/chain.py``."""
+        self.answered_by = ""  # The filter that sent the response, by its name in ``policy/chain.py``.
         self.allowed_by = ""
         """The rule of an AuthorizationPolicy that allowed the request, in the format of ``reason``; or ""."""
         self.upstream_failure = ""

@@ -92,6 +92,17 @@ async def test_a_root_rotation_continues(mesh: Mesh, last_part: LastPart) -> Non
 
 
 @slow
+@state("latest keys of joined machines")
+async def test_a_sleeping_machine_returns_after_a_restart(mesh: Mesh) -> None:
+    await page_and_reviews(mesh)
+    await mesh.control.stop()
+    mesh.clocks.leap(3 * DAYS)
+    mesh.control.start()
+    await mesh.sleep(RETURN_TIME)
+    assert [each.identity.not_after > mesh.wall_clock() for each in mesh.proxies] == [True, True]
+
+
+@slow
 @state("bans")
 async def test_a_ban_stays(mesh: Mesh, last_part: LastPart) -> None:
     await page_and_reviews(mesh)

@@ -88,6 +88,7 @@ def add(
         list[str] | None,
         typer.Option(
             "--for",
+            envvar="MESHD_EXTERNAL_ADD_FOR",
             metavar="SERVICE",
             help="A service that may call the host: NAME, NAME.NAMESPACE, or the service account NAMESPACE/ACCOUNT "
             "(repeatable). It replaces the earlier services.",

@@ -38,7 +38,7 @@ SECTIONS: Final[Mapping[str, Mapping[str, str]]] = {
         **_ACME,
     },
     "control": {
-        COMMON: "store state listen console private-console log-*",
+        COMMON: "store applied state listen console private-console log-*",
         "Mesh settings and service discovery": "mesh-* registry cluster ambient-on-sidecars",
         "Certificates and CA": "trust-domain certificate-ttl ca-* bundle-endpoint-id abandon-root",
         "Vault": "vault*",
@@ -69,11 +69,6 @@ SECTIONS: Final[Mapping[str, Mapping[str, str]]] = {
         COMMON: "namespace password password-path no-password redirect-www output control",
         "Requests and certificate": "strip-prefix host-header cert key no-cert",
         "The change": "dry-run wait timeout force",
-    },
-    "external add": {
-        COMMON: "for bearer-file header-file namespace control",
-        "Keys and TLS": "remove-header ca-file allow-intercepts",
-        "The change": "dry-run print-keys wait timeout force",
     },
     "rollout deploy": {
         COMMON: "build probe probe-rate timeout drain-timeout control",

@@ -83,6 +83,7 @@ def test_every_kind_in_every_version(loader: Loader, kind: Kind) -> None:
             "ListenerSet": {"parentRef": {"name": "a"}, "listeners": []},
             "BackendTLSPolicy": {"targetRefs": [], "validation": {"hostname": "a"}},
             "ReferenceGrant": {"from": [], "to": []},
+            "EgressPolicy": {"host": "a.example", "serviceAccounts": ["a"]},
             "Quota": {"amount": 1, "per": "day"},
         }
         spec = needs.get(kind.name, {})
