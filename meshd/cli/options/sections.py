@@ -51,7 +51,7 @@ SECTIONS: Final[Mapping[str, Mapping[str, str]]] = {
     "agent": {
         COMMON: "control token token-file ca-hash trust-bundle socket docker",
         "Node attestation": "node certificate key kubernetes-token control-state",
-        "Docker": "docker-* proxy-image advertise tunnel tunnel-address http-port https-port adapters",
+        "Docker": "docker-* proxy-image advertise tunnel tunnel-address http-port https-port adapters lists redis-logins",
         "State, logs and metrics": "state keep-keys log-* admin",
     },
     "analyze": {
