@@ -43,6 +43,18 @@ class Sidecar:
 
 
 @attrs.frozen(kw_only=True)
+class PublishedSite:
+    """A site of ``meshd publish``. Those of labels are known from the containers."""
+
+    destination: str
+    """The full host of its service."""
+    location: str
+    """``HOST[/PATH]``; "" if a password would stop a probe at the gateway."""
+    direct_probe: str
+    """Its start page at the service, as ``:PORT/PATH``."""
+
+
+@attrs.frozen(kw_only=True)
 class MeshState:
     """The Rollouts and proxies of a namespace, or why they are unknown."""
 
@@ -50,6 +62,8 @@ class MeshState:
     other_rollouts: tuple[RolloutRow, ...] = ()
     """Those of the other namespaces."""
     sidecars: tuple[Sidecar, ...] = ()
+    sites: tuple[PublishedSite, ...] = ()
+    """Only while a Rollout of the namespace needs probes."""
     problem: str = ""
     is_rejected: bool = False
     """Whether the request does not fit the state of the Rollout."""

@@ -20,6 +20,7 @@ from meshd.features.docker.capture.containers import HTTP_PORT, ContainerWorkloa
 from meshd.features.docker.capture.kernel import parse_listening_ports
 from meshd.features.docker.capture.messages import GATEWAY_PORTS
 from meshd.features.rollouts.deploy.docker import Docker, DockerError
+from meshd.features.rollouts.deploy.messages import PublishedSite
 from meshd.features.rollouts.deploy.project import Replica
 from meshd.units import SECONDS
 
@@ -64,10 +65,12 @@ def plan_probe(text: str, workload: ContainerWorkload, listening: frozenset[int]
     return Probe(workload.host, number, f"{workload.service}:{number}", path)
 
 
-def site_paths(workload: ContainerWorkload) -> list[str]:
+def site_paths(workload: ContainerWorkload, published: Sequence[PublishedSite]) -> list[str]:
     """Return the probes for the published sites of a container. A password would stop those at the gateway."""
     port = ":" if workload.password else ""
-    return list(dict.fromkeys(f"{port}{parse_site(site).path}/" for site in workload.sites))
+    paths = [f"{port}{parse_site(site).path}/" for site in workload.sites]
+    paths += (f"{parse_site(site.location).path}/" if site.location else site.direct_probe for site in published)
+    return list(dict.fromkeys(paths))
 
 
 @attrs.frozen
@@ -78,7 +81,7 @@ class Prober:
     gateway: str
     rate: float
 
-    async def run(self, replica: Replica, paths: Sequence[str]) -> None:
+    async def run(self, replica: Replica, paths: Sequence[str], published: Sequence[PublishedSite]) -> None:
         """Send requests to the service of a ready container, until cancelled."""
         listening: frozenset[int] = frozenset()
         for table in ("tcp", "tcp6"):
@@ -88,6 +91,9 @@ class Prober:
                 )
                 listening |= parse_listening_ports(text.splitlines())
         workload = workload_of(replica.container)
+        if published and await self._has_gateway():
+            locations = (site.location for site in published if site.location)
+            workload = attrs.evolve(workload, sites=(*workload.sites, *locations))
         by_proxy: dict[str, list[Probe]] = {}
         visitors = STICKY_VISITORS if is_sticky(replica.container.labels) else 1
         for path in paths:
@@ -97,6 +103,12 @@ class Prober:
         async with trio.open_nursery() as nursery:
             for proxy, probes in by_proxy.items():
                 nursery.start_soon(self._send_from, proxy, probes, self.rate * len(probes) / len(paths))
+
+    async def _has_gateway(self) -> bool:
+        """The gateway for the sites of ``meshd publish`` may be on another machine."""
+        with suppress(DockerError):
+            return (await self.docker.run("inspect", "--format={{.State.Running}}", self.gateway)).strip() == "true"
+        return False
 
     async def _send_from(self, proxy: str, probes: Sequence[Probe], rate: float) -> None:
         command = script_command("probe", json.dumps([each._asdict() for each in probes]), str(rate))

@@ -310,12 +310,12 @@ class Release:
             return
         paths = self.options.probes
         if not paths and observation.row and observation.row.needs_probes and observation.is_released(observation.new):
-            paths = tuple(site_paths(workload_of(ready[0].container)))
+            paths = tuple(site_paths(workload_of(ready[0].container), observation.sites))
             if paths:
                 self._print("too few requests reach the new version, so the command sends some to its site")
         if paths:
             self._probing_since = trio.current_time()
-            nursery.start_soon(self.prober.run, ready[0], paths)
+            nursery.start_soon(self.prober.run, ready[0], paths, observation.sites)
 
     def _with_times(self, attempt: Attempt, observation: Observation, started: float) -> Attempt:
         """Return the attempt that knows for what it has waited long enough."""
@@ -358,6 +358,7 @@ class Release:
             old=tuple(each for each in replicas if each.id not in self._new_ids),
             row=next((each for each in state.rollouts if each.service == service_host(name, namespace)), None),
             sidecars=tuple(each for each in state.sidecars if each.service == name),
+            sites=tuple(each for each in state.sites if each.destination == service_host(name, namespace)),
         )
 
     async def _fetch_state(self, max_wait: float) -> MeshState:

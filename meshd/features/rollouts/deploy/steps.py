@@ -12,7 +12,7 @@ from typing import Final
 
 import attrs
 
-from meshd.features.rollouts.deploy.messages import Sidecar
+from meshd.features.rollouts.deploy.messages import PublishedSite, Sidecar
 from meshd.features.rollouts.deploy.project import Replica, Service
 from meshd.protocol.messages.graph import MAX_NAME_LENGTH
 from meshd.protocol.messages.rollouts import (
@@ -81,6 +81,7 @@ class Observation:
     """A label's Rollout exists only while a container with the label has a sidecar."""
     sidecars: tuple[Sidecar, ...] = ()
     """Those of the service, on all machines."""
+    sites: tuple[PublishedSite, ...] = ()
 
     def _sidecars_of(self, replica: Replica) -> list[Sidecar]:
         # A node is named SERVICE.CONTAINER.MACHINE.PORT. Earlier containers and other machines have the same name.

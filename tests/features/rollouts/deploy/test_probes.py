@@ -12,7 +12,9 @@ from meshd.features.docker.capture.containers import ContainerWorkload, ServiceP
 from meshd.features.rollouts.deploy import script
 from meshd.features.rollouts.deploy.command import parse_probe
 from meshd.features.rollouts.deploy.docker import start_helper
-from meshd.features.rollouts.deploy.probes import Probe, plan_probe, script_command
+from meshd.features.rollouts.deploy.probes import Probe, plan_probe, script_command, site_paths
+from meshd.features.rollouts.deploy.relay import published_sites
+from tests.support.builders.sites import Store
 from tests.support.fakes.deployments import HOST
 
 
@@ -28,6 +30,17 @@ def test_only_a_published_path_goes_through_the_gateway(text, probe):
     sites, ports = ("shop.example.com/api",), (ServicePort(80),)
     workload = ContainerWorkload(namespace="shop", service="web", service_account="web", sites=sites, ports=ports)
     assert plan_probe(parse_probe(text), workload, frozenset({22, 8000, 15006})) == probe
+
+
+def test_the_sites_of_meshd_publish_get_probes():
+    store = Store()
+    store.publish("web:8000", "a.example.com", "/admin")
+    store.publish("api:9000", "b.example.com/v1", "/v1")
+    store.publish("api:9000", "c.example.com/docs", "/docs", strip_prefix=True, force=True)
+    sites = list(published_sites(store.planner().stored))
+    assert [site.location for site in sites] == ["a.example.com", "", ""]
+    workload = ContainerWorkload(namespace="shop", service="web", service_account="web")
+    assert site_paths(workload, sites) == ["/", ":9000/v1/", ":9000/"]
 
 
 @pytest.mark.parametrize("text", ["", "cart", "http://example.com/", ":0/", ":65536/"])
