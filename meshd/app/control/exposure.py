@@ -5,7 +5,7 @@ The node agent reports the published ports that stay open (``features/docker/cap
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 import attrs
@@ -93,9 +93,8 @@ async def exposure_findings(
             by_host.setdefault(host, set()).update((port, path, name) for path, name in paths.items())
     sidecars = [node for node in nodes if node.workload.address in by_host]
     await publisher.catch_up(node.scope for node in sidecars)
-    places = grouped(
-        place for node in sidecars for place in _open_places(publisher, node, by_host[node.workload.address])
-    )
+    protected = _protected_at(sidecars, by_host)
+    places = grouped(place for node, its in protected for place in _open_places(publisher, node, its))
     if not places:
         return ()
     resources = {resource for resource, _ in places}
@@ -106,6 +105,21 @@ async def exposure_findings(
         if resource in protections
     ]
     return without_suppressed_findings(findings, protections.values())
+
+
+def _protected_at(
+    sidecars: Sequence[Node], by_host: Mapping[str, set[_Protected]]
+) -> Iterator[tuple[Node, list[_Protected]]]:
+    """Sidecars can share the address of their machine. The port of a container leads to no other one."""
+    taken = {(node.workload.address, port) for node in sidecars for port in _container_ports(node)}
+    for node in sidecars:
+        address, own = node.workload.address, _container_ports(node)
+        yield node, [each for each in by_host[address] if each[0] in own or (address, each[0]) not in taken]
+
+
+def _container_ports(node: Node) -> dict[int, int]:
+    """The ports of the application, by those to which callers connect."""
+    return {port.inbound_port or port.number: port.number for port in node.workload.registration.ports}
 
 
 def _bypass_finding(protection: Document, cause: str, ports: Sequence[tuple[Node, int]], mesh: Mesh | None) -> Finding:
@@ -154,7 +168,7 @@ def _open_container_ports(
     if BEHIND_PASSWORD in node.scope.labels:
         # Its agent reports this, and nobody could hide a finding about the Password of a label.
         return
-    numbers = {port.inbound_port or port.number: port.number for port in node.workload.registration.ports}
+    numbers = _container_ports(node)
     for port, path, name in protected:
         if port in numbers and admits_anybody(_halves(publisher, node), numbers[port], path):
             yield (name, _OPENED_PORT), (node, numbers[port])

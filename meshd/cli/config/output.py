@@ -162,7 +162,7 @@ def wait_for_proxies(control: str, request: WaitRequest, timeout: float) -> None
         show_findings(error.findings)
         raise
     for problem in response.errors:
-        print_message(f"warning: this part of the store is not applied: {printable(problem)}")
+        print_message(f"warning: another part of the store has an error: {printable(problem)}")
     has_failed = _show_rejected_parts(response)
     _check_proxies_current(response, is_file=bool(request.texts))
     if has_failed:

@@ -199,6 +199,18 @@ async def test_a_container_port_that_a_policy_opens_again_is_an_error(mesh):
         assert await errors_of(mesh) == errors
 
 
+@pytest.mark.slow
+async def test_a_worker_with_the_address_of_its_machine_is_no_way_to_another_container(mesh):
+    mesh.gateway()
+    web = await start_container(mesh, "default", "web", ports=(ContainerPort(8080, inbound_port=15101),))
+    worker = await start_container(mesh, "default", "worker", ports=())
+    assert worker.workload.address == web.workload.address
+    permissive = app_policy("PeerAuthentication", "worker", "mtls: {mode: PERMISSIVE}")
+    mesh.store.put("a.yaml", PUBLIC + site("b.test", service="web", port=8080) + password() + permissive)
+    await mesh.sleep(3)
+    assert await errors_of(mesh) == set()
+
+
 @pytest.mark.parametrize(("cluster", "held"), [(None, {"a", "b"}), ("", {"a"})], ids=["directory", "cluster"])
 def test_in_a_cluster_a_misplaced_protection_holds_only_the_routes_of_its_team(cluster, held):
     gateway = ProxyAttributes("gateway", "istio-system", labels=[("istio", "ingressgateway")])
