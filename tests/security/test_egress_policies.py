@@ -22,6 +22,7 @@ from meshd.net.address import Address
 from meshd.net.memory import MemoryNetwork, StaticResolver
 from meshd.protocol.snapshot.formats import FIRST_FORMAT
 from meshd.protocol.snapshot.packer import MIN_PACKED_CLUSTERS
+from meshd.proxy.limits import ProxyLimits
 from tests.support.builders.documents import documents
 from tests.support.builders.pki import REVIEWS, tls_server
 from tests.support.builders.resources import static_service
@@ -110,6 +111,7 @@ class Caller:
         running = await RunningProxy.start(
             nursery,
             network=network,
+            limits=ProxyLimits(endpoint_wait=15),
             resolver=StaticResolver({HOST: (ADDRESS,)}),
             tls=proxy_tls(IdentityHolder(issue(REVIEWS)), secrets),
             secret=lambda name: secrets[name].key_pem if name in secrets else "",
@@ -256,6 +258,7 @@ async def test_a_server_with_the_certificate_of_another_name_gets_no_request(nur
     caller = await Caller.start(nursery, text)
     server = await caller.running.upstream(f"{OTHER}:443", context=lambda: tls_server(issue(None, dns=["other.test"])))
     assert (await caller.call()).status == 503
+    assert trio.current_time() < 1, "the call does not wait for another instance"
     assert server.connections
     assert not server.requests
 
@@ -351,3 +354,11 @@ def test_a_policy_reaches_as_far_as_its_service_entry():
     mesh = Mesh.of(documents(API.replace("resolution:", "exportTo: [.]\n  resolution:")))
     process = compile_snapshot(mesh, attrs.evolve(WORKER, namespace="shop")).process
     assert process is None or not process.denied_hosts
+
+
+def test_a_sidecar_that_hides_the_host_from_its_callers_is_reported():
+    assert "Sidecar default/default hides" in messages(API + ISOLATION)
+    assert "hides" in messages(API + ISOLATION + routes(HOST, to(HOST)))
+    assert not messages(API + ISOLATION.replace("istio-system/*", f"default/{HOST}"))
+    own = ISOLATION.replace("name: default", "name: own").replace("istio-system", ".")
+    assert not messages(API + ISOLATION + own.replace("spec: {", "spec: {workloadSelector: {labels: {app: worker}}, "))

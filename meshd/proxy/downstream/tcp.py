@@ -46,7 +46,7 @@ from meshd.proxy.upstream.endpoint import Host
 from meshd.proxy.upstream.exposed import find_named_instance
 from meshd.proxy.upstream.instances import InstanceDestination
 from meshd.proxy.upstream.views import tcp_view
-from meshd.proxy.upstream.waiting import EndpointWait, is_unreachable
+from meshd.proxy.upstream.waiting import EndpointWait, is_unreachable, is_untrusted_server
 from meshd.request.exchange import ConnectionInfo, Exchange, Subrequest, SubrequestResult
 from meshd.telemetry.metrics.istio import TcpSeries
 from meshd.telemetry.metrics.waits import WaitSeries
@@ -251,7 +251,8 @@ class TcpConnection:
                 try:
                     return await self._connect(upstream, standby, tried)
                 except UpstreamError as error:
-                    if not (is_unreachable(error, upstream) and wait.enter(upstream)):
+                    may_wait = is_unreachable(error, upstream) and not is_untrusted_server(error, upstream)
+                    if not (may_wait and wait.enter(upstream)):
                         raise
                 await wait.pause()
                 if isinstance(self._connection, AcknowledgedConnection) and self._connection.peer_closed():

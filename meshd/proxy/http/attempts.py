@@ -46,7 +46,7 @@ from meshd.proxy.upstream.balancer import RequestSource
 from meshd.proxy.upstream.cluster import PassthroughUpstream, Upstream
 from meshd.proxy.upstream.endpoint import Host, NoResponse, StreamHandle, no_response_reason
 from meshd.proxy.upstream.views import caller_view, http1_view, pooled_view
-from meshd.proxy.upstream.waiting import EndpointWait, is_missing_endpoint, is_unreachable
+from meshd.proxy.upstream.waiting import EndpointWait, is_missing_endpoint, is_unreachable, is_untrusted_server
 from meshd.request.tries import note_failed_peer
 
 _IDLE_MARGIN: Final = 0.05
@@ -270,7 +270,8 @@ class UpstreamAttempts:
         decision = Decision(Step.FAIL) if is_aborted else next_step(facts, self.retry)
         if decision.step is Step.WAIT:
             self._wait = self._wait or EndpointWait(self.upstream)
-            if not self._wait.enter(self.upstream):
+            is_untrusted = isinstance(facts.outcome, Exception) and is_untrusted_server(facts.outcome, self.upstream)
+            if is_untrusted or not self._wait.enter(self.upstream):
                 facts = attrs.evolve(facts, can_wait=False)
                 decision = next_step(facts, self.retry)
         elif facts.is_unreachable and not facts.has_other_host:

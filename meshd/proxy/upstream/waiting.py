@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import trio
 
-from meshd.errors import ResponseFlag, UpstreamError
+from meshd.errors import IdentityError, ResponseFlag, UpstreamError
+from meshd.protocol.snapshot.cluster import TlsMode
 from meshd.proxy.upstream.cluster import Upstream
 from meshd.proxy.upstream.outage import PROBE_INTERVAL, SLOW_PROBE_INTERVAL
 
@@ -20,6 +21,17 @@ def is_unreachable(error: Exception, upstream: Upstream) -> bool:
     """Whether a call has found no endpoint, or could not connect."""
     is_refused = isinstance(error, UpstreamError) and error.flag is ResponseFlag.UPSTREAM_CONNECTION_FAILURE
     return is_refused or is_missing_endpoint(error, upstream)
+
+
+def is_untrusted_server(error: BaseException, upstream: Upstream) -> bool:
+    """Whether a server outside the mesh is running, but has a refused certificate. Waiting would only hide that.
+
+    In the mesh, this can be another workload that has got the address of the replaced instance.
+    """
+    tls = upstream.cluster.tls
+    return (
+        isinstance(error.__cause__, IdentityError) and tls is not None and tls.mode in (TlsMode.SIMPLE, TlsMode.MUTUAL)
+    )
 
 
 class EndpointWait:

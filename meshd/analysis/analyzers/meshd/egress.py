@@ -12,6 +12,10 @@ from meshd.config.extensions.egress_policy import EgressPolicy
 from meshd.config.kinds.problems import Level, MissingKind, MissingTarget, Problem, with_paths
 from meshd.config.kinds.registry import CORE
 from meshd.config.model.codes import Code
+from meshd.config.model.discovery.services import Service
+from meshd.config.model.mesh import Mesh
+from meshd.config.model.routing.rules import destination_hosts
+from meshd.config.model.routing.scope import DEFAULT_EGRESS, Imports, sidecar_of
 from meshd.config.model.secrets import CREDENTIAL_KEY, credential_problem, credential_text
 from meshd.config.yaml.document import Document
 
@@ -60,9 +64,27 @@ def _connection_problems(context: AnalyzerContext, document: Document, viewer: s
     if service is None or not ports:
         yield f"the namespace {viewer} sees no ServiceEntry with an HTTP port for {host}"
         return
+    if sidecar := _hiding_sidecar(context.mesh, service, viewer):
+        yield f'{sidecar} hides {host} from the namespace {viewer}: add "{service.namespace}/{host}" to its hosts'
     rules = context.hosts.rules_for(service, viewer, ())
     clusters = compile_clusters(service, rules, Client(trust_domains=(), gateway=False), "")
     reasons = [unsafe_cluster_reason(cluster, document.namespace) for cluster in clusters if cluster.port in ports]
     # With an egress gateway, only one of the ports has TLS.
     if all(reasons):
         yield reasons[0]
+
+
+def _hiding_sidecar(mesh: Mesh, service: Service, viewer: str) -> str:
+    """The Sidecar of a namespace, if none of its workloads can see the service; else ""."""
+    default = sidecar_of(mesh, viewer, ())
+    if default is None:
+        return ""
+    sidecars = (default, *(each for each in mesh.sidecars if each.namespace == viewer))
+    listeners = (listener for each in sidecars for listener in each.resource.egress or (DEFAULT_EGRESS,))
+    imports = [Imports.of(listener.hosts, viewer) for listener in listeners]
+    if any(each.service(service) for each in imports):
+        return ""
+    # An imported VirtualService brings its destinations with it.
+    routing = [rule for rule in mesh.virtual_services if service.host in destination_hosts(rule)]
+    may_be_routed = any({rule.namespace, "*"} & each.listed.keys() for rule in routing for each in imports)
+    return "" if may_be_routed else str(default)
