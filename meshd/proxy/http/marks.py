@@ -49,7 +49,7 @@ def read_marks(exchange: ProxyExchange) -> Reply | None:
     in_cookie: list[bytes] = []
     if exchange.connection.direction is Direction.GATEWAY:
         in_cookie = take_cookie(headers)
-        if NAME in request.target and request.method == b"GET":
+        if NAME in request.target and request.method in (b"GET", b"HEAD"):
             mark, target = take_link(request.target)
             if mark is not None:
                 return _open_link(exchange, mark, target, in_cookie)

@@ -195,6 +195,7 @@ async def test_a_link_marks_a_browser_two_calls_deep(mesh: Mesh):
     assert (received["cookie"], received["baggage"]) == ("a=1; b=2", f"{cookie},user=7")
     (await gateway.call(f"GET {SHOP}/")).expect(body="api")
     (await gateway.call(f"GET {SHOP}/?{MARK_NAME}=guess")).expect(status=410, headers={"set-cookie": None})
+    (await gateway.call(f"HEAD {printed['link:']}")).expect(status=302, headers={"location": "/"})
     assert "Max-Age=0" in (await gateway.call(f"GET {printed['unmark:']}", headers=headers)).headers["set-cookie"]
 
 
