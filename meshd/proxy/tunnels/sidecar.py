@@ -201,9 +201,11 @@ class TunnelClient:
         return any(each.link.is_interrupted() for each in sessions)
 
     def problems(self) -> list[str]:
-        """One for each gateway to which there is no tunnel."""
+        """Why tunnels are not open. Replicas with the same problem have one text."""
         tunnels = [self._tunnels.get(each) or _Tunnel(each) for each in self._gateways.values()]
-        return [self._describe(each) for each in tunnels if each.current() is None] if tunnels else [NO_GATEWAY]
+        if not tunnels:
+            return [NO_GATEWAY]
+        return list(dict.fromkeys(self._describe(each) for each in tunnels if each.current() is None))
 
     def _describe(self, tunnel: _Tunnel) -> str:
         return f"no tunnel to the gateway at {self._address_of(tunnel.gateway)}: {tunnel.problem}"

@@ -13,8 +13,10 @@ import trio
 from meshd.app.settings import GatewaySettings
 from meshd.errors import ConnectionLost, ConnectionRefused
 from meshd.net.address import Address
-from meshd.protocol.snapshot.tunnels import TunnelGateway
+from meshd.protocol.snapshot.root import Snapshot
+from meshd.protocol.snapshot.tunnels import TunnelGateway, Tunnels
 from meshd.proxy.tunnels.replicas import REMOVAL_GRACE, Replicas
+from meshd.proxy.tunnels.sidecar import TunnelClient
 from meshd.proxy.tunnels.wire import Purpose, gateway_tag, link_server_name, link_tag, make_ticket
 from meshd.testing import Mesh, echo, respond, workloads
 
@@ -66,6 +68,13 @@ async def test_every_connection_works(mesh, monkeypatch, policy, replicas):
         await connection.send(b"ping")
         assert await connection.receive() == b"ping"
         assert mesh.now() - began < 0.1
+
+
+def test_replicas_with_one_problem_are_named_once():
+    client = TunnelClient(None, lambda _port: None, lambda: None, None)
+    gateways = (TunnelGateway("", BALANCER.host, BALANCER.port, f"10.0.0.{each}", 1, str(each)) for each in (1, 2))
+    client.adopt(Snapshot(tunnels=Tunnels(tuple(gateways))))
+    assert client.problems() == [f"no tunnel to the gateway at {BALANCER}: it is not open yet"]
 
 
 @pytest.mark.slow
