@@ -47,7 +47,7 @@ from meshd.app.settings import (
     Workload,
 )
 from meshd.app.state import state_home
-from meshd.errors import UNREACHABLE, StartError
+from meshd.errors import UNREACHABLE, MeshdError, StartError
 from meshd.net.address import Address
 from meshd.protocol.messages.intercepts import (
     InterceptName,
@@ -274,7 +274,7 @@ def run(intercept: InterceptSettings, command: Sequence[str], *, new_mark: bool)
     """Run the command and its sidecar, and return the command's exit code.
 
     Raises:
-        StartError: the intercept cannot start.
+        MeshdError: the intercept cannot start.
     """
     if intercept.upstream is None:
         select_search()
@@ -282,6 +282,8 @@ def run(intercept: InterceptSettings, command: Sequence[str], *, new_mark: bool)
         tuple(command), _variables, intercept.urls, stops_with_interrupt=True, note_port=_tell_port
     )
     with hold_mark(_mark_path(intercept), renew=new_mark) as mark, stdout_for_application() as stdout:
+        if mark.problem and intercept.plan.own_conflict:
+            raise MeshdError(intercept.plan.own_conflict)
         if mark.problem:
             _tell(f"warning: this run has a mark of its own, because {mark.problem}")
         intercept = attrs.evolve(intercept, mark=mark.value)

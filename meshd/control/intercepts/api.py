@@ -93,7 +93,7 @@ class Intercepts:
         target = f"{wanted.service}.{wanted.namespace}"
         try:
             permitted = self._permitted(operator, wanted.service, wanted.namespace)
-            # A lease of the same operator may be that of a killed command, which the new one replaces.
+            # A lease of the same operator may be that of a killed command. Only the new command can know this.
             if conflict := self._path_conflict(wanted, lambda lease: lease.operator != operator.name):
                 raise Refusal(403, "path_taken", f"{conflict}: {_PATH_HINT}")  # noqa: TRY301 - for the audit log
         except Refusal as refusal:
@@ -110,6 +110,7 @@ class Intercepts:
         if not any(node.workload.takes_tunnels for node in gateways):
             raise Refusal(400, "no_gateway", f"no gateway takes tunnels: {NO_GATEWAY_HINT}")
         listen_ports = dict(pair for node in gateways for pair in node.scope.listen_ports)
+        own_conflict = self._path_conflict(wanted, lambda lease: lease.operator == operator.name)
         plan = InterceptPlan(
             operator.name,
             permitted[0].workload.service_account,
@@ -118,6 +119,7 @@ class Intercepts:
             warnings=problems[:MAX_DETAILS],
             control_planes=tuple(each.address for each in self.separate_peers.running) if self.separate_peers else (),
             leaks=self._leaks(wanted.namespace),
+            own_conflict=f"{own_conflict}: {_PATH_HINT}" if own_conflict else "",
         )
         return uncached_response(write(plan))
 

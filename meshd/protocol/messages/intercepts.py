@@ -106,3 +106,5 @@ class InterceptPlan:
     """The addresses of the other control planes at which the sidecar must also register."""
     leaks: tuple[str, ...] = ()
     """A warning about each kind of proxy that does not keep the intercept inside the mesh, or out of its counts."""
+    own_conflict: str = ""
+    """The refusal if the same operator has one of the paths. A run with the mark of that intercept replaces it."""

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import attrs
 import pytest
 import trio
 
+from meshd.app.proxy.intercept import _mark_path, run
+from meshd.app.proxy.mark_file import hold_mark
+from meshd.errors import MeshdError
 from meshd.testing import Mesh, respond
 from tests.support.mesh.intercepts import SHOP, SITE, Laptop, audit, intercept_line, open_shop, refusal, server_of
 
@@ -63,6 +67,16 @@ async def test_one_person_has_a_path_at_a_time(mesh: Mesh):
     await ann.sidecar.stop()
     await bob.intercept("api", paths=HOOKS)
     assert await server_of(mesh, {}, "POST http://api/api/webhooks") == "bob"
+
+
+async def test_a_second_run_on_one_machine_is_refused_at_once(mesh: Mesh, monkeypatch, tmp_path):
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "laptop"))
+    await open_shop(mesh)
+    ann = await Laptop(mesh, "ann").intercept("api", paths=HOOKS)
+    assert not (await ann.plan("api", paths=("/other",))).own_conflict
+    second = attrs.evolve(ann.settings, plan=await ann.plan("api", paths=HOOKS))
+    with hold_mark(_mark_path(second), renew=False), pytest.raises(MeshdError, match="ann already intercepts all"):
+        run(second, ["true"], new_mark=False)
 
 
 @pytest.mark.slow
