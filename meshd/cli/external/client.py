@@ -125,12 +125,12 @@ class Configuration:
         self, host: str, namespace: str, services: Sequence[str], options: ApiOptions, *, force: bool
     ) -> Plan:
         """The plan of ``meshd external add``. ``services`` are the values of ``--for``."""
-        nodes = send_request(self.control, NodesResponse, "nodes").nodes
+        proxies = send_request(self.control, NodesResponse, "nodes")
         names = [name.strip().lower() for text in services for name in text.split(",")]
         for name in names:
             if not all(map(is_name, name.split("/", 1))):
                 raise typer.BadParameter(f"{name!r} is not the name of a service", param_hint="--for")
-        accounts, notes = find_accounts(names, namespace, nodes)
+        accounts, notes = find_accounts(names, namespace, proxies)
         plan = ExternalApi(host, namespace, self.rows).add(attrs.evolve(options, accounts=accounts), force=force)
         return attrs.evolve(plan, notes=(*notes, *plan.notes))
 
@@ -143,13 +143,15 @@ class Configuration:
             requests.append(("delete", ChangeRequest(objects=plan.deletions, missing=True)))
         if not requests:
             print_message("nothing to change")
-        for note in plan.notes:
-            print_message(printable(note))
+            _print_notes(plan)
         version = self.version
-        for path, request in requests:
+        for index, (path, request) in enumerate(requests):
             sent = attrs.evolve(request, dry_run=dry_run, force=force, since=version)
             with after_change(version != self.version, "a part of the change is made"):
                 response = send_change(self.control, path, sent)
+            if index == 0:
+                # The notes describe the result, so a rejected change has none.
+                _print_notes(plan)
             version = response.version
             finish_change(response, self.control, dry_run=dry_run, wait=wait, timeout=timeout)
 
@@ -166,6 +168,11 @@ class Configuration:
             raise MeshdError(f"the change is stored, but {first_names(names)} cannot add a key: upgrade meshd there")
 
 
+def _print_notes(plan: Plan) -> None:
+    for note in plan.notes:
+        print_message(printable(note))
+
+
 def _apply_request(plan: Plan) -> ChangeRequest:
     return ChangeRequest(texts=(SentText("external", resources_text(plan.writes)),))
 
@@ -174,10 +181,9 @@ def print_resources(plan: Plan, *, with_keys: bool) -> None:
     """Print a file for ``meshd apply`` or for Git."""
     printed = [resource for resource in plan.resources if with_keys or resource["kind"] != "Secret"]
     print(resources_text(printed), end="")
-    for note in plan.notes:
-        print_message(printable(note))
+    _print_notes(plan)
     if len(printed) < len(plan.resources):
         print_message(
             "this has no key: when these resources are in force, repeat the command without --dry-run to store only "
-            "the key, or add --print-keys"
+            "the key, or add --print-keys, which Kubernetes needs"
         )

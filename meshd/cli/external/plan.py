@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import attrs
 
@@ -21,7 +21,7 @@ from meshd.config.model.gateway_api.annotations import CONFIG_MAP
 from meshd.config.model.secrets import CREDENTIAL_KEY
 from meshd.errors import MeshdError
 from meshd.protocol.messages.operator import ObjectName, ObjectRow
-from meshd.protocol.messages.proxy import NodeStatus
+from meshd.protocol.messages.proxy import NodesResponse
 from meshd.text import first_names
 
 ENTRY: Final = "ServiceEntry"
@@ -225,27 +225,45 @@ def _name_of(row: ObjectRow) -> ObjectName:
     return ObjectName(row.full_kind, row.name, row.namespace)
 
 
+class _Caller(NamedTuple):
+    """A connected proxy."""
+
+    account: str
+    names: tuple[str, ...]
+    """Each ``NAME.NAMESPACE`` that stands for it. The first one is for messages."""
+
+
+def _callers(proxies: NodesResponse) -> Iterator[_Caller]:
+    of_instance = {(each.name, each.namespace, each.service_account): each.names for each in proxies.instances}
+    for node in proxies.nodes:
+        known = (node.service, *of_instance.get((node.name, node.namespace, node.service_account), ()))
+        names = [name for name in known if name] or [node.name]
+        yield _Caller(f"{node.namespace}/{node.service_account}", tuple(f"{name}.{node.namespace}" for name in names))
+
+
 def find_accounts(
-    services: Sequence[str], namespace: str, nodes: Sequence[NodeStatus]
+    services: Sequence[str], namespace: str, proxies: NodesResponse
 ) -> tuple[tuple[str, ...], tuple[str, ...]]:
     """The service accounts of each ``SERVICE[.NAMESPACE]`` or ``NAMESPACE/ACCOUNT``, and notes for the user.
 
     Raises:
         MeshdError: a service shares its account with one that is not named, which would also get the key.
     """
-    running = {(f"{node.service}.{node.namespace}", f"{node.namespace}/{node.service_account}") for node in nodes}
+    callers = set(_callers(proxies))
     named = [name if "." in name else f"{name}.{namespace}" for name in services if "/" not in name]
+    unnamed = [caller for caller in callers if set(caller.names).isdisjoint(named)]
     accounts = [name for name in services if "/" in name]
     notes = []
     for service in named:
         name, _, its_namespace = service.partition(".")
-        found = sorted(account for other, account in running if other == service)
+        found = sorted({caller.account for caller in callers if service in caller.names})
         if not found:
             found = [f"{its_namespace}/{name}"]
-            similar = suggestion(name, {node.service for node in nodes if node.namespace == its_namespace}, "")
+            neighbours = (caller for caller in callers if caller.account.startswith(f"{its_namespace}/"))
+            similar = suggestion(name, {each.partition(".")[0] for caller in neighbours for each in caller.names}, "")
             notes.append(f"no sidecar of {name} is connected, so this allows the service account {found[0]}{similar}")
         for account in found:
-            if others := sorted(other for other, its in running if its == account and other not in named):
+            if others := sorted({caller.names[0] for caller in unnamed if caller.account == account}):
                 raise MeshdError(
                     f"{service} shares the service account {account} with {first_names(others)}: give it its own, "
                     f"or allow them all with --for {account}"

@@ -41,6 +41,7 @@ def instance_statuses(instances: Collection[Instance]) -> tuple[InstanceStatus, 
         should_have_proxy = instance.is_present and instance.is_in_mesh and instance.state is not State.STOPPED
         if instance.is_registered or should_have_proxy:
             proxy = instance.proxy if instance.is_registered else None
+            services = [host.partition(".")[0] for host in instance.services]
             row = InstanceStatus(
                 instance.id.name if proxy is None else proxy.name,
                 instance.namespace,
@@ -49,7 +50,8 @@ def instance_statuses(instances: Collection[Instance]) -> tuple[InstanceStatus, 
                 instance.reason,
                 instance.restarts,
                 healthy=instance.is_ready or instance.state is State.RUNNING,
-                service=instance.services[0].partition(".")[0] if instance.services else "",
+                service=services[0] if services else "",
+                names=tuple(dict.fromkeys((*services, instance.workload.rpartition("/")[2]))),
             )
             rows.append(row)
     return tuple(rows)

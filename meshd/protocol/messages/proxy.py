@@ -414,6 +414,8 @@ class InstanceStatus(NamedNode):
     restarts: int = 0
     healthy: bool = False
     service: str = ""
+    names: tuple[str, ...] = ()
+    """Those of all its services, and that of its workload. The proxy of a pod registers no service."""
 
 
 @attrs.frozen

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from types import SimpleNamespace
 
 import pytest
 
@@ -13,6 +12,7 @@ from meshd.cli.external.plan import ApiOptions, ExternalApi, HeaderKey, Plan, ap
 from meshd.config.documents.publish import resources_text
 from meshd.errors import MeshdError
 from meshd.protocol.messages.operator import ObjectRow
+from meshd.protocol.messages.proxy import InstanceStatus, NodesResponse, NodeStatus
 from tests.support.builders.documents import documents
 from tests.support.builders.tls import CA
 
@@ -92,9 +92,24 @@ def test_the_key_is_printed_only_on_request(capsys, with_keys):
     assert (KEY.value in output.out, "kind: Secret" in output.out, "--print-keys" not in output.err) == (with_keys,) * 3
 
 
+def proxy(name, account, service=""):
+    return NodeStatus(name, "shop", account, "sidecar", service, "", "SYNCED", "", "", "", 0.0, 0.0, True, "")
+
+
+def test_a_pod_has_the_names_of_its_services_and_of_its_workload():
+    pods = {"a": ("web", ("web", "metrics", "web-v1")), "b": ("default", ("worker",)), "c": ("default", ("cron",))}
+    nodes = tuple(proxy(name, account) for name, (account, _) in pods.items())
+    instances = (InstanceStatus(pod, "shop", account, "serving", names=names) for pod, (account, names) in pods.items())
+    proxies = NodesResponse(nodes, instances=tuple(instances))
+    for name in ("web", "metrics", "web-v1"):
+        assert find_accounts([name], "shop", proxies) == (("shop/web",), ())
+    with pytest.raises(MeshdError, match=r"shares the service account shop/default with cron\.shop"):
+        find_accounts(["worker"], "shop", proxies)
+
+
 def test_a_service_stands_for_the_accounts_of_its_sidecars():
     accounts = {"worker": "jobs", "web": "default", "admin": "default"}
-    nodes = [SimpleNamespace(service=name, namespace="shop", service_account=each) for name, each in accounts.items()]
+    nodes = NodesResponse(tuple(proxy(name, account, service=name) for name, account in accounts.items()))
     assert find_accounts(["worker.shop", "a/b"], "default", nodes) == (("a/b", "shop/jobs"), ())
     assert find_accounts(["web", "admin"], "shop", nodes) == (("shop/default",), ())
     found, notes = find_accounts(["wroker"], "shop", nodes)

@@ -50,6 +50,7 @@ async def test_a_pod_whose_proxy_has_never_started(mock_clock):
     (row,) = instance_rows(NodesResponse((), instances=instance_statuses(db.inventory.all())), ["db"])
     assert (row["name"], row["status"], row["health"]) == ("db-1.default", "NONE", "UNHEALTHY")
     assert (row["state"], row["state_reason"]) == expected
+    assert [each.names for each in instance_statuses(db.inventory.all())] == [("db", "db-1")]
 
 
 @pytest.mark.slow
