@@ -84,7 +84,7 @@ async def test_a_route_waits_for_its_misplaced_password_also_after_a_restart(mes
         await mesh.sleep(5)
     findings = await mesh.control.program.pipeline.current_findings()
     assert [finding.level for finding in findings if finding.code == "MD0068"] == ["Error"]
-    await shop.apply(password())
+    await shop.apply(password().replace("hosts: [b.test]", "notHosts: [a.test]"))
     await mesh.sleep(5)
     assert (await errors_of(mesh), await statuses(gateway)) == (set(), [200, 401])
 
