@@ -102,7 +102,8 @@ def _read_file(file: Path, subject: str) -> bytes:
             return getpass(f"Paste {subject}: ").encode()
         return bounded.read_stdin(bounded.MAX_SETTING_SIZE)
     except OSError as error:
-        raise MeshdError(f"cannot read the file with {subject}: {error.strerror}") from error
+        hint = "if the command runs in a container, write - for the file, and send it to standard input"
+        raise MeshdError(f"cannot read the file with {subject}: {error.strerror}; {hint}") from error
 
 
 @attrs.frozen

@@ -122,6 +122,7 @@ class ExternalApi:
         rows += [self._row("Secret", self._secret_name(entry["header"])) for entry in headers]
         if not any(rows):
             hint = "`meshd external list` shows the hosts; `meshd delete` removes a handwritten EgressPolicy"
+            hint = next((f"add -n {row.namespace}" for row in self.rows if row.name == self.name), hint)
             raise MeshdError(
                 f"`meshd external add` has not added {self.host} to the namespace {self.namespace}: {hint}"
             )
@@ -247,7 +248,8 @@ def find_accounts(
     """The service accounts of each ``SERVICE[.NAMESPACE]`` or ``NAMESPACE/ACCOUNT``, and notes for the user.
 
     Raises:
-        MeshdError: a service shares its account with one that is not named, which would also get the key.
+        MeshdError: a service shares its account with one that is not named, which would also get the key. Or it runs
+            only in another namespace than ``default``, and would lose its access.
     """
     callers = set(_callers(proxies))
     named = [name if "." in name else f"{name}.{namespace}" for name in services if "/" not in name]
@@ -259,6 +261,13 @@ def find_accounts(
         found = sorted({caller.account for caller in callers if service in caller.names})
         if not found:
             found = [f"{its_namespace}/{name}"]
+            running = (each.partition(".") for caller in callers for each in caller.names)
+            elsewhere = sorted({place for other, _, place in running if other == name})
+            if elsewhere and name in services and namespace == "default":
+                raise MeshdError(
+                    f"{name} runs in {first_names(elsewhere)}, and not in the namespace default: "
+                    f"add -n {elsewhere[0]}, or name the service account with --for {found[0]}"
+                )
             neighbours = (caller for caller in callers if caller.account.startswith(f"{its_namespace}/"))
             similar = suggestion(name, {each.partition(".")[0] for caller in neighbours for each in caller.names}, "")
             notes.append(f"no sidecar of {name} is connected, so this allows the service account {found[0]}{similar}")

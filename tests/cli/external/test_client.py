@@ -44,7 +44,7 @@ def test_an_error_names_the_cause_and_not_the_key(tmp_path, content, problem):
 
 
 def test_a_key_in_place_of_its_file_is_not_repeated():
-    with pytest.raises(MeshdError, match="No such file") as raised:
+    with pytest.raises(MeshdError, match=r"No such file.*in a container, write -") as raised:
         read_keys(Path("sk_1"), ())
     assert "sk_" not in str(raised.value)
 

@@ -116,3 +116,12 @@ def test_a_service_stands_for_the_accounts_of_its_sidecars():
     assert (found, "worker" in notes[0]) == (("shop/wroker",), True)
     with pytest.raises(MeshdError, match=r"shares the service account shop/default with admin\.shop"):
         find_accounts(["web"], "shop", nodes)
+
+
+def test_a_forgotten_namespace_does_not_lock_the_service_out():
+    nodes = NodesResponse((proxy("worker", "worker", service="worker"),))
+    with pytest.raises(MeshdError, match="add -n shop"):
+        find_accounts(["worker"], "default", nodes)
+    assert find_accounts(["worker"], "staging", nodes)[0] == ("staging/worker",)
+    with pytest.raises(MeshdError, match="add -n shop"):
+        ExternalApi(HOST, "default", rows_of(add(FIRST, namespace="shop").writes)).remove()
