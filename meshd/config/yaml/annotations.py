@@ -17,7 +17,7 @@ INTERNAL_MARKS = frozenset(
     f"meshd.dev/{name}"
     for name in (
         "added-port", "app-port", "closed-in", "container-ports", "failed-probe", "hostname", "inbound-port",
-        "last-choice", "rollout-problem", "tunnel", "unready",
+        "last-choice", "machine", "rollout-problem", "tunnel", "unready",
     )
 )  # fmt: skip
 """Annotations and labels with what the control plane knows from registrations. Only its own objects have them."""

@@ -26,7 +26,7 @@ from meshd.protocol.messages.proxy import Registration
 CLOSED_HINT: Final = "check that its machine can connect to the gateway's port for tunnels; its log has the last error"
 NO_GATEWAY_HINT: Final = (
     "start `meshd gateway --tunnels 15009` in the namespace istio-system, set MESHD_TUNNEL_ADDRESS in Compose, "
-    "or set gateway.tunnels in the Helm chart"
+    "or set gateway.tunnels in Kubernetes"
 )
 
 

@@ -21,9 +21,12 @@ from tests.support.system.http import Handler, ThreadedServer, get
 from tests.support.system.programs import FREE_PORTS, ONLY_ADMIN, Program, finished, running, running_control, until
 
 EXPLAIN = "GET http://shop.test:8080/partner?token=hushtyped --through istio-ingressgateway -H x-partner:hushvalues -v"
+PAYMENTS = "pay.test --for web --bearer-file key.txt"
 PROXY_PAGES = ("listeners", "routes", "clusters", "endpoints", "secrets", "all", "log", "stats", "hosts", "bootstrap")
 ARGUMENTS = {
     "analyze": ["", "--envoy", "mesh.yaml", "invalid.yaml"],
+    "external add": [f"{PAYMENTS} --dry-run", f"{PAYMENTS} --force --timeout 1"],
+    "external list": [""],
     "apply": ["-f changed.yaml --force --dry-run", "-f invalid.yaml", "-f changed.yaml --force"],
     "backup": ["backup.tar"],
     "bug-report": [""],
@@ -37,7 +40,7 @@ ARGUMENTS = {
     # Editors get the texts with their secrets, except for those of a Secret.
     "get": ["all -A", "secret keys -o yaml", "all -A -o yaml --control CONSOLE"],
     "graph": [""],
-    "history": ["", "VERSION"],
+    "history": ["", "VERSION", "PREVIOUS"],
     "propose policies": [""],
     "propose record": [""],
     "propose status": [""],
@@ -49,6 +52,7 @@ ARGUMENTS = {
     "tap": ["--since 10m", "--since 10m --mesh"],
     "wait": [""],
     "why": ["REQUEST"],
+    "external remove": ["pay.test --dry-run"],
 }
 """The commands that show resources or requests. Those with ``--output`` also run with JSON."""
 OTHER_COMMANDS = {
@@ -139,8 +143,9 @@ def command_outputs(home: Path, console: str, request_id: str, *, is_complete: b
         )
         for variant in variants:
             line = f"{name} {variant}".replace("CONSOLE", console).replace("REQUEST", request_id)
-            if "VERSION" in line:
-                line = line.replace("VERSION", re.search(r"\b[0-9a-f]{12}\b", outputs["history"])[0])
+            if name == "history" and variant:
+                newest, previous, *_ = dict.fromkeys(re.findall(r"\b[0-9a-f]{12}\b", outputs["history"]))
+                line = line.replace("VERSION", newest).replace("PREVIOUS", previous)
             for words in (line.split(), *[[*line.split(), "-o", "json"]] * (has_json and "-o" not in line.split())):
                 _, text = finished(home, *words, forked=True)
                 assert "Traceback" not in text, (words, text)
@@ -160,6 +165,7 @@ def test_no_output_of_real_processes_has_a_secret(tmp_path: Path, mode: str, mon
         text = configuration(collector=port, logs=tmp_path)
         inputs = {
             "mesh.yaml": text,
+            "key.txt": "hushpayments",
             "changed.yaml": text.replace("hushset", "hushnew").replace("hushvalues", "hushother"),
             "denying.yaml": text.replace("hushvalues", "hushother").replace("[/partner]", "[/open]", 1),
             "invalid.yaml": re.sub(r"(entries|values|users): \[([^,\]]*)[^\]]*\]", r"\1: \2", text),
@@ -198,6 +204,7 @@ def test_no_output_of_real_processes_has_a_secret(tmp_path: Path, mode: str, mon
     assert not open_files_with_markers(tmp_path)
     if mode == "meshd":
         assert "/reset/MQ/{*}/" in outputs["propose policies"], outputs["propose policies"]
+        assert any(name.startswith("history ") and "EgressPolicy" in text for name, text in outputs.items())
         assert "hushset" in "".join(path.read_text() for path in (tmp_path / "store").rglob("*.yaml"))
         with tarfile.open(tmp_path / "backup.tar") as backup:
             assert any(b"hushentries" in backup.extractfile(each).read() for each in backup if each.isfile())
