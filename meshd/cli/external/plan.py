@@ -8,7 +8,7 @@ resources that are in Git.
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 import attrs
@@ -261,8 +261,7 @@ def find_accounts(
         found = sorted({caller.account for caller in callers if service in caller.names})
         if not found:
             found = [f"{its_namespace}/{name}"]
-            running = (each.partition(".") for caller in callers for each in caller.names)
-            elsewhere = sorted({place for other, _, place in running if other == name})
+            elsewhere = _namespaces_with(name, callers)
             if elsewhere and name in services and namespace == "default":
                 raise MeshdError(
                     f"{name} runs in {first_names(elsewhere)}, and not in the namespace default: "
@@ -272,13 +271,22 @@ def find_accounts(
             similar = suggestion(name, {each.partition(".")[0] for caller in neighbours for each in caller.names}, "")
             notes.append(f"no sidecar of {name} is connected, so this allows the service account {found[0]}{similar}")
         for account in found:
-            if others := sorted({caller.names[0] for caller in unnamed if caller.account == account}):
-                raise MeshdError(
-                    f"{service} shares the service account {account} with {first_names(others)}: give it its own, "
-                    f"or allow them all with --for {account}"
-                )
+            _check_unshared(service, account, unnamed)
         accounts += found
     return tuple(dict.fromkeys(accounts)), tuple(notes)
+
+
+def _namespaces_with(name: str, callers: Iterable[_Caller]) -> list[str]:
+    running = (each.partition(".") for caller in callers for each in caller.names)
+    return sorted({namespace for other, _, namespace in running if other == name})
+
+
+def _check_unshared(service: str, account: str, unnamed: Iterable[_Caller]) -> None:
+    if others := sorted({caller.names[0] for caller in unnamed if caller.account == account}):
+        raise MeshdError(
+            f"{service} shares the service account {account} with {first_names(others)}: give it its own, "
+            f"or allow them all with --for {account}"
+        )
 
 
 def api_rows(rows: Sequence[ObjectRow]) -> list[dict[str, str]]:

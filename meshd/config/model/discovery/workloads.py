@@ -16,7 +16,7 @@ from meshd.config.kinds.fields import TRUE, Map
 from meshd.config.kinds.networking.entries import Resolution, ServiceEntry, WorkloadEntry
 from meshd.config.model.discovery.localities import NETWORK, locality_of
 from meshd.config.model.discovery.services import Port, Service
-from meshd.config.model.discovery.tunnels import TunnelRoute, tunnel_route
+from meshd.config.model.discovery.tunnels import REGISTRATION, TunnelRoute, tunnel_route
 from meshd.config.yaml.document import Document
 
 INBOUND_PORT: Final = "meshd.dev/inbound-port"
@@ -132,7 +132,7 @@ def from_document(document: Document) -> Workload:
         hostname=annotations.get(HOSTNAME, document.name).partition(".")[0],
         cluster=document.cluster,
         tunnel=tunnel_route(document),
-        machine=annotations.get(MACHINE, ""),
+        machine=annotations.get(MACHINE, "") if document.origin == REGISTRATION else "",
         last_choice=annotations.get(LAST_CHOICE, "") in TRUE,
         health_problem=_unhealthy_reason(document) if annotations.get(HEALTH_CHECKED, "") in TRUE else "",
     )
