@@ -496,7 +496,7 @@ def _with_reply(decision: Decision, verdict: Verdict, reply: Reply) -> Decision:
         grpc_status=reply.grpc_status,
         reason=reply.reason,
         flags=tuple(str(flag) for flag in reply.flags),
-        location=text(location),
+        location=location.decode("utf-8", "backslashreplace"),
         body=text(reply.body),
     )
 

@@ -320,38 +320,50 @@ class LocationFilter:
         # An explanation knows whether the client has a certificate, but not its content.
         has_certificate = exchange.connection.mtls
         block, outcome = self._enter(request, None if has_certificate else self._certificate)
-        outcome = _without_logins(block, request, outcome)
+        outcome = _with_address_rules(block, request, outcome)
+        reaches_logins = outcome.reply is None and not outcome.reroutes
+        if reaches_logins:
+            outcome = _after_logins(block, request, outcome)
         location, reply = block.location, outcome.reply
         checks = {
             f"the request body may have at most {location.max_body} bytes": location.max_body,
             "each client has a limit": location.rates or location.max_running,
             f"the path becomes {request.target.decode(errors='replace')}": request.target != request.request_uri,
         }
-        uncertain_checks = {
-            "the gateway checks the client certificate": self._certificate and has_certificate,
+        logins = {
             "the client needs a password": location.passwords,
             f"the gateway calls {location.auth.cluster if location.auth else ''} (auth-url)": location.auth,
+        }
+        uncertain_checks = {
+            "the gateway checks the client certificate": self._certificate and has_certificate,
+            **logins,
             "the gateway selects the route again: explain the new path to see its result": outcome.reroutes,
         }
         if reply is not None and self._error_page(block, reply, outcome):
             reply.reason += "; an error_page then replaces this response"
             uncertain_checks[reply.reason] = True
-        for reason in (
-            [reply.reason] if reply else [text for text, check in (checks | uncertain_checks).items() if check]
-        ):
+        # A login can refuse a request before a later phase does.
+        earlier = logins if reaches_logins else {}
+        steps = checks | uncertain_checks if reply is None else {**earlier, reply.reason: True}
+        for reason in filter(steps.get, steps):
             record(filter_step("ingress-nginx", reason, location.resource, is_uncertain=reason in uncertain_checks))
         if reply is None:
             block.edit_request(request)
         return reply
 
 
-def _without_logins(block: Block, request: NginxRequest, outcome: Outcome) -> Outcome:
-    """The result of the phases after the rewrites, if all limits and logins let the request pass."""
+def _with_address_rules(block: Block, request: NginxRequest, outcome: Outcome) -> Outcome:
+    """The result of the rewrites, and then of the address rules that no login can override."""
     if outcome.reply is not None or outcome.reroutes:
         return outcome
     may_log_in = block.location.satisfy_any and block.logins
     if not may_log_in and block.address_decision(request) == DENY:
         return attrs.evolve(outcome, reply=block.address_refusal(request))
+    return outcome
+
+
+def _after_logins(block: Block, request: NginxRequest, outcome: Outcome) -> Outcome:
+    """The result of the last phases, if all limits and logins let the request pass."""
     if outcome.is_deferred:
         outcome = block.run_script(request)
     if outcome.reply is not None or outcome.reroutes:
