@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.support.builders.pki import make_ca
-from tests.support.servers.docker import reason_against, started
+from tests.support.servers.docker import LAPTOP, log_in, reason_against, started
 from tests.support.servers.node import RELEASE
 
 REASON = reason_against(RELEASE)
@@ -48,7 +48,6 @@ PROVIDER = """
     ip addr add 198.51.100.1/24 dev api0; ip -n provider addr add 198.51.100.7/24 dev eth0
     cat >api.py; ip netns exec provider setsid --fork /usr/bin/python3 api.py >api.log 2>&1 </dev/null
 """
-MESHD = "docker compose exec -T mesh meshd"
 
 
 def call(service: str, url: str) -> str:
@@ -60,15 +59,17 @@ def test_one_service_gets_a_streaming_api_and_a_new_key(tmp_path):
     server = ca.issue(None, dns=[HOST])
     with started(tmp_path, RELEASE) as engine:
         engine.run("cat >api.pem", server.key_pem + server.chain_pem)
-        engine.run("umask 022; cat >mesh/ca.pem", ca.root_pem)
+        engine.run("cat >ca.pem", ca.root_pem)
         engine.run(PROVIDER, API)
         engine.until("cat api.log; ip netns exec provider ss --listening --tcp --numeric", ":443")
-        engine.run("echo COMPOSE_PROJECT_NAME=meshd >.env; mv deploy/compose.yaml .; docker compose up --detach --wait")
+        engine.run("cat >.env", "COMPOSE_PROJECT_NAME=meshd\nMESHD_ADDRESS=10.200.0.1\n")
+        engine.run("mv deploy/compose.yaml .; docker compose up --detach --wait")
+        log_in(engine)
         engine.run("mkdir shop; cd shop; cat >compose.yaml; docker compose up --detach", PROJECT)
-        engine.until(f"{MESHD} proxy-status", "worker.*SYNCED")
+        engine.until(f"{LAPTOP} proxy-status", "worker.*SYNCED")
 
-        add = f"{MESHD} external add {HOST} -n shop --bearer-file -"
-        engine.run(f"{add} --for worker --ca-file /mesh/ca.pem", "sk_live_one\n")
+        add = f"{LAPTOP} external add {HOST} -n shop --bearer-file -"
+        engine.run(f"{add} --for worker --ca-file ca.pem", "sk_live_one\n")
         engine.run(f"docker exec --detach shop-worker-1 sh -c 'wget -qO /tmp/stream http://{HOST}/stream'")
         engine.until("docker exec shop-worker-1 cat /tmp/stream", "key ends in one")
         engine.until(call("web", f"http://{HOST}/"), "403 Forbidden")
@@ -77,5 +78,5 @@ def test_one_service_gets_a_streaming_api_and_a_new_key(tmp_path):
         engine.run(add, "sk_live_two\n")
         engine.until(call("worker", f"http://{HOST}/end"), "key ends in two")
         engine.until("docker exec shop-worker-1 cat /tmp/stream", "end of the stream")
-        engine.until(f"{MESHD} graph", rf"worker\S* +{HOST}")
+        engine.until(f"{LAPTOP} graph", rf"worker\S* +{HOST}")
         assert "sk_live" not in engine.run("docker ps --quiet | xargs -n1 docker logs 2>&1")

@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import json
-import re
-import sys
 
 import pytest
 
 from tests.support.builders.resources import resource
-from tests.support.servers.docker import commands_of, reason_against, started
+from tests.support.servers.docker import LAPTOP, commands_of, log_in, reason_against, started
 from tests.support.servers.node import RELEASE
 
 REASON = reason_against(RELEASE)
@@ -37,7 +35,6 @@ networks:
   back: {}
 """
 MESHD = "docker compose exec -T mesh meshd"
-LAPTOP = f"env -u XDG_CONFIG_HOME -u XDG_STATE_HOME HOME=$PWD/laptop {sys.executable} -m meshd"
 UP = "docker compose up --detach --wait mesh"
 CURL = "curl --silent --max-time 20 --connect-to ::10.200.0.1:"
 STRICT = resource("PeerAuthentication", "strict", "{mtls: {mode: STRICT}}")
@@ -50,11 +47,7 @@ def server(tmp_path_factory):
     with started(directory, RELEASE) as running:
         running.run("umask 022; cat >mesh/strict.yaml", STRICT)
         running.run(f"echo MESHD_ADDRESS=10.200.0.1 >>.env; {UP}; docker compose up --detach shop")
-        added = running.run(
-            f"{MESHD} operator add anna --role admin 2>credential.log | tee credential; cat credential.log"
-        )
-        ca_hash = re.search("sha256:[0-9a-f]+", added)[0]
-        running.run(f"{LAPTOP} login https://10.200.0.1:15012 --ca-hash {ca_hash} --credential-file credential")
+        log_in(running)
         running.until(f"{LAPTOP} get services -n store", "shop")
         yield running
 

@@ -6,7 +6,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from tests.support.builders.resources import resource
-from tests.support.servers.docker import reason_against, started
+from tests.support.servers.docker import LAPTOP, log_in, reason_against, started
 from tests.support.servers.node import RELEASE
 from tests.support.system.paths import ROOT
 
@@ -26,8 +26,9 @@ services:
     init: true
     labels: {sidecar.istio.io/inject: "true", meshd.dev/host: shop.localhost}
 """
-SETTINGS = "COMPOSE_PROJECT_NAME=meshd\nMESHD_CONTROL_CERTIFICATE_TTL=14d\nMESHD_LISTS=./lists\n"
-MESHD = "docker compose exec -T mesh meshd"
+SETTINGS = (
+    "COMPOSE_PROJECT_NAME=meshd\nMESHD_ADDRESS=10.200.0.1\nMESHD_CONTROL_CERTIFICATE_TTL=14d\nMESHD_LISTS=./lists\n"
+)
 PROXY_LOG = "docker logs meshd-mesh-proxy-shop 2>&1"
 STATUS = "curl --silent --output /dev/null --write-out '%{http_code}' http://shop.localhost/"
 MANY_HEADERS = "$(for n in $(seq 120); do echo --header x$n:a; done)"
@@ -45,6 +46,7 @@ def test_settings_need_no_restart_of_a_container(tmp_path):
     with started(tmp_path, RELEASE) as engine:
         engine.run("umask 022; cat >.env; mkdir -p lists; echo 192.0.2.1 >lists/blocked.txt", SETTINGS)
         engine.run("mv deploy/compose.yaml .; docker compose up --detach --wait")
+        log_in(engine)
         engine.run("mkdir shop; cd shop; cat >compose.yaml; docker compose up --detach", SHOP)
         engine.until(STATUS, "200")
         assert engine.run(f"{STATUS} {MANY_HEADERS}") == "431"
@@ -52,8 +54,8 @@ def test_settings_need_no_restart_of_a_container(tmp_path):
         started_at = "docker inspect --format '{{.State.StartedAt}}' meshd-mesh-gateway meshd-mesh-proxy-shop"
         before = engine.run(started_at)
 
-        engine.run(f"{MESHD} apply --wait -f -", for_mesh.replace("max-head=96k", "max-headers=500"))
-        engine.run(f"{MESHD} apply --wait -f -", for_worker)
+        engine.run(f"{LAPTOP} apply --wait -f -", for_mesh.replace("max-head=96k", "max-headers=500"))
+        engine.run(f"{LAPTOP} apply --wait -f -", for_worker)
         engine.until(f"{STATUS} {MANY_HEADERS}", "200")
         engine.until(f"{PROXY_LOG} | grep --count 'certificate obtained'", "^2$")
         assert hours_left(engine) == 1
@@ -61,7 +63,7 @@ def test_settings_need_no_restart_of_a_container(tmp_path):
         assert " DEBUG " not in engine.run("docker logs meshd-mesh-gateway 2>&1")
 
         blocked = "{selector: {matchLabels: {app: worker}}, action: DENY, file: blocked.txt}"
-        engine.run(f"{MESHD} apply --wait -f -", resource("AccessList", "a", blocked, namespace="shop"))
+        engine.run(f"{LAPTOP} apply --wait -f -", resource("AccessList", "a", blocked, namespace="shop"))
         assert engine.run(STATUS) == "200"
         engine.run("echo 0.0.0.0/0 >>lists/blocked.txt")
         engine.until(STATUS, "403")

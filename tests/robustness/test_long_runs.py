@@ -13,6 +13,7 @@ import sys
 from collections import Counter
 
 import pytest
+import trio
 
 from meshd.telemetry.recorder.observer import Recorder
 from meshd.testing import open_mesh
@@ -67,6 +68,8 @@ def count_objects():
         elif type(each) is ProcessNetwork:
             each._connections = [connection for connection in each._connections if not connection.closed]
     re.purge()
+    # Trio keeps the deadlines of ended scopes until they outnumber the others.
+    trio._core._run.GLOBAL_RUN_CONTEXT.runner.deadlines._prune()
     # The collector stops to list a tuple of constants, but each collection handles only one level of nested tuples.
     listed = 0
     while listed != (listed := len(gc.get_objects())):

@@ -10,6 +10,7 @@ import json
 import os
 import re
 import shutil
+import sys
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
@@ -126,3 +127,15 @@ def started(
     finally:
         engine.control("down")
         shutil.rmtree(directory / f"node{number}" / "varlib", ignore_errors=True)
+
+
+LAPTOP = f"env -u XDG_CONFIG_HOME -u XDG_STATE_HOME HOME=$PWD/laptop {sys.executable} -m meshd"
+"""The command of an operator who has only the login of ``log_in``."""
+
+
+def log_in(engine):
+    """The mesh must run with ``MESHD_ADDRESS=10.200.0.1``."""
+    add = "docker compose exec -T mesh meshd operator add anna --role admin"
+    added = engine.run(f"{add} 2>credential.log | tee credential; cat credential.log")
+    ca_hash = re.search("sha256:[0-9a-f]+", added)[0]
+    engine.run(f"{LAPTOP} login https://10.200.0.1:15012 --ca-hash {ca_hash} --credential-file credential")
