@@ -134,3 +134,8 @@ def _has_terminal() -> bool:
 def mesh_variable(service: str, suffix: str) -> str:
     """A variable about a service. Without the prefix, a service ``redis`` would replace ``REDIS_URL``."""
     return f"MESH_{service.upper().replace('-', '_')}_{suffix}"
+
+
+def port_variables(urls: Mapping[str, str]) -> dict[str, str]:
+    """``MESH_<NAME>_PORT`` for each ``MESH_<NAME>_URL``. The URL of a database has another scheme."""
+    return {f"{name.removesuffix('URL')}PORT": url.rpartition(":")[2] for name, url in urls.items()}

@@ -24,7 +24,7 @@ from meshd.agent.client import bearer_headers
 from meshd.app.process import runtime
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.app.process.sockets import select_search
-from meshd.app.proxy.command import mesh_variable, no_proxy_variables
+from meshd.app.proxy.command import mesh_variable, no_proxy_variables, port_variables
 from meshd.app.proxy.inbound import LOOPBACK
 from meshd.app.proxy.mark_file import create_mark, hold_mark
 from meshd.app.proxy.parts import ProxyParts
@@ -258,9 +258,8 @@ def _unless_typed(handler: Callable[[int, FrameType | None], object], number: in
 
 
 def _variables(urls: Mapping[str, str]) -> dict[str, str]:
-    ports = {f"{name.removesuffix('URL')}PORT": url.rpartition(":")[2] for name, url in urls.items()}
     # With the user's own proxy, too, the URLs must not go there.
-    return {**urls, **ports, **no_proxy_variables(os.environ)}
+    return {**urls, **port_variables(urls), **no_proxy_variables(os.environ)}
 
 
 def _mark_path(intercept: InterceptSettings) -> Path:

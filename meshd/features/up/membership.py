@@ -13,7 +13,7 @@ import attrs
 import trio
 
 from meshd.app.project import RUNTIME_VARIABLE
-from meshd.app.proxy.command import mesh_variable, no_proxy_variables
+from meshd.app.proxy.command import mesh_variable, no_proxy_variables, port_variables
 from meshd.app.settings import (
     AUTO_PORT,
     Application,
@@ -88,7 +88,8 @@ def join_mesh(
     service = settings.workload.service
     own = {RUNTIME_VARIABLE: str(runtime)}
     if port := project.ports.get(service):
-        own["PORT"] = str(_unless_in_use(port))
+        # A line may listen at the variable with which the others call it.
+        own["PORT"] = own[mesh_variable(service, "PORT")] = str(_unless_in_use(port))
     binds = {(bind.host, bind.port): bind for bind in settings.binds}
     urls = {}
     for called in project.ports:
@@ -105,7 +106,7 @@ def join_mesh(
     )
     application = Application(
         tuple(command),
-        lambda bound: application_variables(project, service, {**own, **bound}).values,
+        lambda bound: application_variables(project, service, {**bound, **port_variables(bound), **own}).values,
         urls,
         stops_with_interrupt=True,
         note_port=partial(checkouts.record_port, runtime=runtime, directory=project.directory, service=service),
@@ -120,7 +121,7 @@ def application_variables(project: Project, service: str, own: Mapping[str, str]
         ConfigError: a ``.env`` file is unreadable.
     """
     variables = {mesh_variable(name, "PORT"): str(port) for name, port in project.ports.items()}
-    variables |= {"MESH_GATEWAY_PORT": str(project.gateway_port), **own}
+    variables |= {**own, "MESH_GATEWAY_PORT": str(project.gateway_port)}
     from_files = read_variables(project, {**os.environ, **variables}, for_tests=service == COMMAND_SERVICE)
     variables |= from_files.values
     # With the user's own proxy, too, the URLs of the services must not go there.
