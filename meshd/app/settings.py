@@ -211,6 +211,8 @@ class Application:
     """Variables whose values are the URLs of binds."""
     stops_with_interrupt: bool = False
     """Whether it first gets SIGINT, if no terminal can send that. Development servers are written for Ctrl-C."""
+    reserved_port: int = 0
+    """A port that was free, and that no other application gets; 0 for none."""
     mesh: Path | None = None
     """The runtime directory of a mesh with which it ends."""
     note_port: Callable[[PortReport, Sequence[str], Mapping[str, str]], None] = lambda *_: None

@@ -1,4 +1,8 @@
-"""Finds the TCP addresses at which the processes of a tree listen."""
+"""Finds the TCP addresses at which the processes of a tree listen.
+
+The server of ``docker run -p $PORT:5432`` is no process of the tree. So any listener at a port that is reserved for the
+tree counts, until the tree listens itself.
+"""
 
 from __future__ import annotations
 
@@ -27,8 +31,9 @@ _LISTENERS: Final = SharedRead(lambda: linux.list_listeners())  # noqa: PLW0108 
 class ProcSockets:
     """Reads Linux's ``/proc``. That takes milliseconds, so it happens only when the machine's listeners have changed."""
 
-    def __init__(self, tree: ProcessTree) -> None:
+    def __init__(self, tree: ProcessTree, reserved_port: int = 0) -> None:
         self._tree = tree
+        self._reserved_port = reserved_port
         self._listeners: Mapping[int, Address] = {}
         self._addresses: frozenset[Address] = frozenset()
         self._sockets: set[int] | None = None
@@ -44,7 +49,12 @@ class ProcSockets:
             listeners = await _LISTENERS.get()
             if listeners.keys() != self._listeners.keys():
                 inodes = _open_sockets(_descriptors(await self._tree.search()))
-                self._addresses = frozenset(listeners[inode] for inode in inodes if inode in listeners)
+                own = frozenset(listeners[inode] for inode in inodes if inode in listeners)
+                if own:
+                    self._reserved_port = 0
+                self._addresses = own or frozenset(
+                    each for each in listeners.values() if each.port == self._reserved_port
+                )
                 self._listeners = listeners
         return self._addresses
 
@@ -89,12 +99,18 @@ def _open_sockets(descriptors: Collection[str]) -> set[int]:
 class LsofSockets:
     """Runs ``lsof``, which is a part of macOS."""
 
-    def __init__(self, tree: ProcessTree) -> None:
+    def __init__(self, tree: ProcessTree, reserved_port: int = 0) -> None:
         self._tree = tree
+        self._reserved_port = reserved_port
 
     async def find(self, *, is_idle: bool = False) -> frozenset[Address]:  # noqa: ARG002 - there is no cheaper way
         """The present addresses."""
-        return parse_lsof(await self._run("-iTCP", "-Ftn"))
+        own = parse_lsof(await self._run("-iTCP", "-Ftn"))
+        if own:
+            self._reserved_port = 0
+        if not self._reserved_port:
+            return own
+        return parse_lsof(await _run_lsof(f"-iTCP:{self._reserved_port}", "-Ftn"))
 
     async def find_program(self, address: Address) -> str:
         """The name of the program that has this port; "" if it is unknown."""
@@ -103,11 +119,13 @@ class LsofSockets:
 
     async def _run(self, sockets: str, fields: str) -> str:
         pids = ",".join(map(str, await self._tree.search()))
-        if not pids:
-            return ""
-        command = (LSOF, "-nP", "-a", "-p", pids, sockets, "-sTCP:LISTEN", fields)
-        result = await trio.run_process(command, capture_stdout=True, stderr=subprocess.DEVNULL, check=False)
-        return result.stdout.decode("ascii", "replace")
+        return await _run_lsof("-a", "-p", pids, sockets, fields) if pids else ""
+
+
+async def _run_lsof(*arguments: str) -> str:
+    command = (LSOF, "-nP", *arguments, "-sTCP:LISTEN")
+    result = await trio.run_process(command, capture_stdout=True, stderr=subprocess.DEVNULL, check=False)
+    return result.stdout.decode("ascii", "replace")
 
 
 def parse_lsof(output: str) -> frozenset[Address]:

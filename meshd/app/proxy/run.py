@@ -237,7 +237,7 @@ class ApplicationRunner:
         proxy = self.sidecar.proxy
         if proxy.role.auto_upstream is None:
             return
-        search = select_search()(running.tree)
+        search = select_search()(running.tree, self.application.reserved_port)
         port = running.environ.get("PORT", "")
         probe = ProtocolProbe(proxy.parts.deps.network, linux.awaits_accept, search.find_program)
         inspection = Inspection(

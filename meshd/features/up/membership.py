@@ -109,6 +109,7 @@ def join_mesh(
         lambda bound: application_variables(project, service, {**bound, **port_variables(bound), **own}).values,
         urls,
         stops_with_interrupt=True,
+        reserved_port=int(own.get("PORT", 0)),
         note_port=partial(checkouts.record_port, runtime=runtime, directory=project.directory, service=service),
     )
     return settings, application

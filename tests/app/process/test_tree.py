@@ -54,6 +54,28 @@ async def test_the_port_of_a_process_that_has_lost_its_parent(search):
         assert await search(tree).find() == set()
 
 
+@pytest.mark.slow
+@needs_linux
+@pytest.mark.parametrize("search", [ProcSockets, pytest.param(LsofSockets, marks=needs_lsof)])
+async def test_a_reserved_port_counts_until_the_tree_listens_itself(search):
+    code = "import socket; input(); s = socket.create_server(('127.0.0.1', 0)); print(s.getsockname()[1]); input()"
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "bufsize": 0}
+    with (
+        socket.create_server(("127.0.0.1", 0)) as container,
+        subprocess.Popen([sys.executable, "-uSc", code], start_new_session=True, **pipes) as child,  # noqa: ASYNC220
+    ):
+        tree, published = ProcessTree([child.pid]), Address(*container.getsockname())
+        sockets = search(tree, published.port)
+        try:
+            assert (await sockets.find(), await search(tree).find()) == ({published}, set())
+            child.stdin.write(b"\n")
+            own = Address("127.0.0.1", int(child.stdout.readline()))
+            assert await sockets.find() == {own}
+        finally:
+            assert await tree.terminate(30)
+        assert await sockets.find() == set()
+
+
 STEPS = """
 import os, socket
 def step(port=0):
