@@ -74,6 +74,14 @@ def propose() -> None:
 def policies(
     *,
     flags: ProposalFlags,
+    paths: Annotated[
+        bool | None,
+        typer.Option(
+            "--paths/--no-paths",
+            help="Whether to allow only the recorded methods and paths. Without them, the policies say who may call whom.",
+            show_default="--no-paths in `meshd up`, otherwise --paths",
+        ),
+    ] = None,
     dry_run: Annotated[
         bool,
         typer.Option(
@@ -84,7 +92,7 @@ def policies(
     ] = False,
     control: shared.ControlOrConsoleOption = "",
 ) -> None:
-    """Print the smallest set of AuthorizationPolicies that allows the recorded calls and nothing else.
+    """Print the smallest set of AuthorizationPolicies that allows the recorded calls.
 
     With a file or a log, -f must name the files with the services and workloads. For an existing Istio mesh, use the
     output of `kubectl get services,pods -A -o yaml`. meshd tests the policies with the calls before it prints them.
@@ -92,9 +100,12 @@ def policies(
 
     Example: meshd propose policies -f mesh.yaml --from-log access.log > policies.yaml
     """
+    from meshd.protocol.messages.evaluation import POLICIES, POLICIES_WITH_PATHS, POLICIES_WITHOUT_PATHS
+
     if dry_run and (flags.file or flags.from_log):
         raise typer.BadParameter("needs the calls and the configuration of a control plane", param_hint="--dry-run")
-    text, unknown = print_proposal("policies", flags, control)
+    kind = {None: POLICIES, True: POLICIES_WITH_PATHS, False: POLICIES_WITHOUT_PATHS}[paths]
+    text, unknown = print_proposal(kind, flags, control)
     if dry_run:
         from meshd.cli.propose.rollout import apply_in_dry_run
 

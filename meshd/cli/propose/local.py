@@ -20,7 +20,7 @@ def propose_from_files(kind: str, name: str, paths: Sequence[Path], records: Seq
     """A proposal for recorded calls.
 
     Args:
-        kind: ``policies``, ``sidecars``, ``timeouts`` or ``outlier-detection``.
+        kind: As ``TrafficRequest.proposal``.
         name: A service or a namespace; "" for the whole mesh.
         paths: The files with services and workloads.
         records: Recorded calls and access logs.

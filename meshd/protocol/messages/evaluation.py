@@ -2,10 +2,17 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 import attrs
 
 from meshd.protocol.messages.operator import SentText
 from meshd.unknown import Unknown
+
+POLICIES: Final = "policies"
+"""With methods and paths, except in ``meshd up``."""
+POLICIES_WITH_PATHS: Final = "policies with paths"
+POLICIES_WITHOUT_PATHS: Final = "policies without paths"
 
 
 @attrs.frozen
@@ -20,8 +27,8 @@ class TrafficRequest:
     """The namespace of resources that do not name one."""
     service: str = ""
     """The service or namespace of the proposal; "" for all."""
-    proposal: str = "policies"
-    """What to propose, if there are no resources: ``policies``, ``sidecars``, ``timeouts`` or ``outlier-detection``."""
+    proposal: str = POLICIES
+    """What to propose, if there are no resources: a form of policies, ``sidecars``, ``timeouts`` or ``outlier-detection``."""
     time_limit: float = 0.0
     """Seconds for a quick comparison. Its ``text`` has only the calls that would fail, and it has no ``data``."""
 

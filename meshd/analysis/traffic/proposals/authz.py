@@ -2,10 +2,13 @@
 
 There is one policy for all services with the same workloads, because a policy applies to workloads. Callers with the
 same calls share a rule. Calls that a policy of the mesh refused are not allowed.
+
+Without paths, a rule says only who may call a service. Each request then counts as a connection.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import product
 from typing import Final
@@ -58,7 +61,7 @@ Ports = tuple[int, ...]
 
 @attrs.frozen
 class AllowedOperation:
-    """Requests of a rule. Without methods: TCP connections."""
+    """Requests of a rule. Without methods: all requests and TCP connections."""
 
     methods: tuple[str, ...] = ()
     paths: tuple[str, ...] = ()
@@ -114,8 +117,9 @@ class _Arrival:
     """Calls as they arrive at the workloads of a service."""
 
     service: Service
+    method: str
     path: str
-    """The folded path after the rewrites of the caller's proxy."""
+    """The folded path after the rewrites of the caller's proxy. Both are "" if the rule does not name them."""
     calls: RecordedCalls
 
 
@@ -125,6 +129,7 @@ def propose_policies(
     is_wanted: Callable[[Service], bool] = lambda _service: True,
     *,
     is_complete: Callable[[str], bool] = lambda _namespace: True,
+    with_paths: bool = True,
 ) -> PolicyProposal:
     """The policies for recorded calls.
 
@@ -133,10 +138,11 @@ def propose_policies(
         calls: The calls.
         is_wanted: Selects the services for which to propose a policy.
         is_complete: Selects the namespaces in which all calls to other workloads are refused.
+        with_paths: Whether the rules have methods and paths.
     """
     arrivals: list[_Arrival] = []
     left_out: dict[str, list[RecordedCalls]] = {}
-    rewrites = _Rewrites(config)
+    rewrites = _Rewrites(config) if with_paths else None
     for each in calls:
         outcome = _arrival(config, each, is_wanted, rewrites)
         if isinstance(outcome, _Arrival):
@@ -182,9 +188,9 @@ def has_rule(kind: CallKind) -> bool:
 
 
 def _arrival(
-    config: MeshConfiguration, calls: RecordedCalls, is_wanted: Callable[[Service], bool], rewrites: _Rewrites
+    config: MeshConfiguration, calls: RecordedCalls, is_wanted: Callable[[Service], bool], rewrites: _Rewrites | None
 ) -> _Arrival | str:
-    """The calls at the workloads of their service, or the reason why they get no rule."""
+    """The calls at the workloads of their service, or the reason why they get no rule. Only paths need ``rewrites``."""
     kind = calls.kind
     service = next(iter(config.mesh.by_host.get(kind.service, ())), None)
     if kind.gateway or kind.refused:
@@ -197,13 +203,20 @@ def _arrival(
         service = seen
     if service is None or not service.selector:
         return _NO_SERVICE if service is None and ".svc." in kind.service else _OUTSIDE
-    if not is_wanted(service) or not has_rule(kind):
-        return _NO_PATTERN if is_wanted(service) else _OTHER_SERVICE
+    if not is_wanted(service):
+        return _OTHER_SERVICE
+    if not has_rule(kind if rewrites else attrs.evolve(kind, method="", path="")):
+        return _NO_PATTERN
+    return _with_path(service, calls, rewrites) if rewrites else _Arrival(service, "", "", calls)
+
+
+def _with_path(service: Service, calls: RecordedCalls, rewrites: _Rewrites) -> _Arrival | str:
+    kind = calls.kind
     try:
         path = rewrites.arrived_path(kind)
     except ConfigError:
         return _REWRITTEN
-    return _Arrival(service, path, calls) if path == kind.path or has_pattern(path) else _REWRITTEN
+    return _Arrival(service, kind.method, path, calls) if path == kind.path or has_pattern(path) else _REWRITTEN
 
 
 def _is_http(service: Service, number: int) -> bool:
@@ -286,7 +299,7 @@ def _propose_policy(
         kind = each.calls.kind
         # Without a port, a rule for connections would allow everything.
         ports = targets[each.service.host, kind.port] if multi_port or not kind.method else ()
-        operations.setdefault(kind.caller, {}).setdefault((kind.method, ports), []).append(each)
+        operations.setdefault(kind.caller, {}).setdefault((each.method, ports), []).append(each)
     rules: dict[tuple[AllowedOperation, ...], list[str]] = {}
     for caller in sorted(operations):
         found = tuple(_operations(operations[caller]))
@@ -308,8 +321,21 @@ def _propose_policy(
         tuple(AllowedCalls(tuple(callers), allowed) for allowed, callers in rules.items()),
         total,
         min(each.calls.first for each in arrivals),
-        tuple(each.calls for each in arrivals if each.calls.count < min(MAX_RARE_COUNT, total * RARE_SHARE)),
+        _rare_calls(arrivals),
         any_name=tuple(sorted(any_name)),
+    )
+
+
+def _rare_calls(arrivals: Sequence[_Arrival]) -> tuple[RecordedCalls, ...]:
+    """A rule without paths is rare only if all calls of its caller are."""
+    by_caller: Counter[str] = Counter()
+    for each in arrivals:
+        by_caller[each.calls.kind.caller] += each.calls.count
+    limit = min(MAX_RARE_COUNT, by_caller.total() * RARE_SHARE)
+    return tuple(
+        each.calls
+        for each in arrivals
+        if (each.calls.count if each.method else by_caller[each.calls.kind.caller]) < limit
     )
 
 

@@ -11,16 +11,17 @@ from meshd.analysis.explain.config import MeshConfiguration
 from meshd.analysis.traffic.names import calls_text, short_service
 from meshd.analysis.traffic.proposals.authz import has_rule, propose_policies
 from meshd.analysis.traffic.proposals.checks import Simulation, check_proposal
+from meshd.analysis.traffic.proposals.portability import Portability
 from meshd.analysis.traffic.proposals.services import hosts_sharing_workloads, selected_services
 from meshd.analysis.traffic.proposals.settings import propose_outlier_detection, propose_sidecars, propose_timeouts
 from meshd.analysis.traffic.proposals.yaml import proposal_yaml
 from meshd.errors import ConfigError
 from meshd.protocol.messages.calls import RecordedCalls
+from meshd.protocol.messages.evaluation import POLICIES, POLICIES_WITH_PATHS, POLICIES_WITHOUT_PATHS
 from meshd.request.exchange import namespace_of
 from meshd.text import first_names
 from meshd.unknown import Unknown
 
-POLICIES: Final = "policies"
 SIDECARS: Final = "sidecars"
 NO_PROPOSAL_ERRORS: Final = {
     POLICIES: "there are no recorded calls to {} that a policy can allow",
@@ -68,7 +69,7 @@ def propose(
     """A valid proposal for recorded calls. Resources that would break successful calls are left out.
 
     Args:
-        kind: One of ``NO_PROPOSAL_ERRORS``.
+        kind: One of ``NO_PROPOSAL_ERRORS``, or another form of ``POLICIES``.
         config: The configuration.
         calls: The calls.
         name: The service or namespace; "" for the whole mesh.
@@ -78,13 +79,15 @@ def propose(
     Raises:
         ConfigError: There is nothing to propose, or no such service.
     """
+    with_paths = _has_paths(kind, config)
+    kind = POLICIES if kind in {POLICIES_WITH_PATHS, POLICIES_WITHOUT_PATHS} else kind
     if kind not in NO_PROPOSAL_ERRORS:
         raise ConfigError(f"{kind!r} is not a proposal: expected {', '.join(NO_PROPOSAL_ERRORS)}")
     notes = list(_gap_notes(kind, config, calls, name, gaps))
     # The notes of the proposal already name the calls for which no rule is possible.
     checked = [each for each in calls if kind != POLICIES or has_rule(each.kind)]
     while True:
-        draft = _draft_proposal(kind, config, calls, name, gaps)
+        draft = _draft_proposal(kind, config, calls, name, gaps, with_paths=with_paths)
         if not draft.text:
             raise ConfigError("; ".join((NO_PROPOSAL_ERRORS[kind].format(name or "the mesh"), *notes, *draft.notes)))
         result = check_proposal(config, draft.text, checked, simulation)
@@ -106,6 +109,11 @@ def propose(
     return attrs.evolve(draft, notes=tuple(notes), unknown=tuple(_untested(result.unchecked, simulation)))
 
 
+def _has_paths(kind: str, config: MeshConfiguration) -> bool:
+    """A development server has other paths than a build, such as ``/src/main.js`` for ``/assets/index-HASH.js``."""
+    return kind == POLICIES_WITH_PATHS or (kind == POLICIES and not Portability.of(config).is_project)
+
+
 def _untested(calls: Sequence[RecordedCalls], simulation: Simulation) -> Iterator[Unknown]:
     if successful := [each for each in calls if each.kind.status < 400 and not each.kind.refused]:
         missing = f"the proposal is not tested with {calls_text(successful)}"
@@ -117,7 +125,7 @@ def _untested(calls: Sequence[RecordedCalls], simulation: Simulation) -> Iterato
 
 
 def _draft_proposal(
-    kind: str, config: MeshConfiguration, calls: Sequence[RecordedCalls], name: str, gaps: Gaps
+    kind: str, config: MeshConfiguration, calls: Sequence[RecordedCalls], name: str, gaps: Gaps, *, with_paths: bool
 ) -> Proposal:
     is_named, covers_namespaces = selected_services(name, config.mesh)
     hosts = frozenset(service.host for service in config.mesh.services if is_named(service))
@@ -137,7 +145,7 @@ def _draft_proposal(
     namespaces = {service.namespace for service in config.mesh.services if covers_namespaces and is_named(service)}
     namespaces -= gaps.namespaces | {each.namespace for each in config.mesh.services if each.host in gaps.services}
     proposal = propose_policies(
-        config, calls, lambda service: service.host in hosts, is_complete=namespaces.__contains__
+        config, calls, lambda service: service.host in hosts, is_complete=namespaces.__contains__, with_paths=with_paths
     )
     return Proposal(proposal_yaml(proposal), proposal.outside, proposal.notes)
 

@@ -62,7 +62,7 @@ def _comment_lines(policy: ProposedPolicy) -> Iterator[str]:
     if any("" in rule.callers for rule in policy.rules):
         yield 'notPrincipals "*" allows clients that prove no identity, because some of the calls come from them.'
     if any(not _operations(rule) for rule in policy.rules):
-        yield 'A rule without "to" is for TCP connections. It allows its callers everything, at any port.'
+        yield 'A rule without "to" allows its callers everything, at any port.'
     if policy.rare:
         yield "Rare calls: remove them from the rules if they should not be allowed."
     for calls in policy.rare[:MAX_RARE_CALLS]:

@@ -8,6 +8,7 @@ from meshd.config.documents.source import read_entries
 from meshd.config.yaml.document import DEFAULTS_FILE
 from meshd.config.yaml.loader import Loader
 from meshd.protocol.messages.calls import CallKind, RecordedCalls
+from meshd.protocol.messages.evaluation import POLICIES, POLICIES_WITH_PATHS, POLICIES_WITHOUT_PATHS
 from tests.support.builders.resources import app_service, deployment, joined
 from tests.support.builders.traffic import GET, SERVICES, allowed, configuration, pod, recorded
 from tests.support.features import needs_features
@@ -27,10 +28,10 @@ def call(caller, service, namespace="default", port=80, domain="cluster.local"):
     return CallKind(f"{service}.{namespace}.svc.cluster.local", port, identity, *request, status=200)
 
 
-def laptop():
+def laptop(policies=""):
     from meshd.features.up.resources import default_resources
 
-    return mesh_of({DEFAULTS_FILE: default_resources(list(PORTS), 15080), "workloads.yaml": WORKLOADS})
+    return mesh_of({DEFAULTS_FILE: default_resources(list(PORTS), 15080), "w.yaml": WORKLOADS, "a.yaml": policies})
 
 
 @needs_features("up")
@@ -49,12 +50,10 @@ def test_policies_move_to_another_namespace():
 @needs_features("up")
 def test_only_the_laptop_allows_its_tests():
     from meshd.features.up.plan import COMMAND_SERVICE
-    from meshd.features.up.resources import default_resources
 
     calls = [call("web", "api"), call(COMMAND_SERVICE, "api"), call(COMMAND_SERVICE, "db")]
     text = "---\n".join(propose("policies", laptop(), recorded(*calls), name).text for name in ("api", "db"))
-    local = mesh_of({DEFAULTS_FILE: default_resources(list(PORTS), 15080), "w.yaml": WORKLOADS, "a.yaml": text})
-    assert allowed(local, [*calls, call("web", "db")]) == set(calls)
+    assert allowed(laptop(text), [*calls, call("web", "db")]) == set(calls)
     services = joined(*(app_service(name, f"{{name: app, port: {port}}}") for name, port in PORTS.items()))
     server = mesh_of({"namespace=shop/services.yaml": joined(services, WORKLOADS), "namespace=shop/a.yaml": text})
     tests = [
@@ -64,6 +63,27 @@ def test_only_the_laptop_allows_its_tests():
     ]
     web = call("web", "api", "shop", PORTS["api"])
     assert allowed(server, [web, *tests]) == {web}
+
+
+@needs_features("up")
+def test_the_laptop_names_paths_only_on_request():
+    built = attrs.evolve(call("web", "api"), method="POST", path="/assets/index-LtvE9gsp.js")
+
+    def allowed_by(kind, *calls):
+        text = propose(kind, laptop(), recorded(*calls), "").text
+        return allowed(laptop(text), [call("web", "api"), built, call("db", "api")])
+
+    assert allowed_by(POLICIES, call("web", "api")) == {call("web", "api"), built}
+    assert allowed_by(POLICIES_WITH_PATHS, call("web", "api")) == {call("web", "api")}
+    # No pattern can name this path.
+    assert built in allowed_by(POLICIES, attrs.evolve(call("web", "api"), path="/src/[id]/{a}.js"))
+
+
+def test_other_meshes_name_paths_unless_told_not_to():
+    calls = [RecordedCalls(GET, 50_000, 1.0, 2.0), RecordedCalls(attrs.evolve(GET, path="/seldom"), 1, 1.0, 2.0)]
+    assert "/seldom" in propose(POLICIES, configuration(SERVICES), calls, "").text
+    text = propose(POLICIES_WITHOUT_PATHS, configuration(SERVICES), calls, "").text
+    assert ("- from:" in text, "methods" in text, "/seldom" in text) == (True, False, False)
 
 
 @needs_features("up")
