@@ -12,7 +12,7 @@ from meshd.features.up.lines import clean_line
 from meshd.units import MIB
 
 MAX_LINES: Final = 5000
-MAX_SIZE: Final = 1 * MIB
+MAX_SIZE: Final = 16 * MIB
 """Each process has its own limits, so that a busy one does not remove the lines of the others."""
 _PROMPT: Final = re.compile(r"([?:>)\]$#\u203a\u00bb] *|^\?.*)$")
 """The end of ``Name?``, ``Password:``, ``irb>``, ``(Pdb)`` and ``[y/N]``. Node.js tools begin a question with ``?``."""

@@ -26,6 +26,8 @@ class Request(NamedTuple):
     colour: bool = False
     is_plain: bool = False
     """For ``logs``: only the processes' own lines, without their names."""
+    is_whole: bool = False
+    """For ``logs``: whether a line waits for its end."""
 
 
 class Input(NamedTuple):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import codecs
 import contextlib
 import math
 import os
@@ -23,14 +24,17 @@ OWN_NAME: Final = "meshd"
 COLOURS: Final = ("36", "33", "32", "35", "34", "96", "93", "92", "95", "94")
 """Red is left out, because it means an error."""
 BOLD: Final = "1"
-MAX_LINE_SIZE: Final = 64 * KIB
-"""A longer line is split."""
+MAX_LINE_SIZE: Final = 8 * MIB
+"""Characters. A longer line is split."""
+READ_SIZE: Final = 64 * KIB
+FLUSH_READS: Final = 64
+"""A process that never pauses must not block the others."""
 PARTIAL_LINE_DELAY: Final = 0.5 * SECONDS
 """How long a text without a line end, such as a prompt, waits for its rest."""
 MAX_BLANK_LINES: Final = 5
 """In a row. Tools such as Vite write a whole screen of them to clear it."""
 MIN_COLUMNS: Final = 40
-MAX_BACKLOG: Final = 4 * MIB
+MAX_BACKLOG: Final = 2 * MAX_LINE_SIZE
 """The characters that wait for one ``meshd logs`` or ``meshd attach``."""
 
 
@@ -74,6 +78,8 @@ class Style(NamedTuple):
     colour: bool = False
     is_plain: bool = False
     """Only the processes' own lines, without their names."""
+    is_whole: bool = False
+    """Whether a line waits for its end. Otherwise its parts are shown as they come, so that people see a prompt."""
 
 
 class _Follower(NamedTuple):
@@ -93,6 +99,8 @@ class Output:
         self._width = max(map(len, (OWN_NAME, *names)))
         self._dropped_lines = 0
         self._followers: list[_Follower] = []
+        self._unfinished: dict[str, str] = {}
+        """For each process, the parts of its present line that are shown."""
         self.history = History()
 
     @property
@@ -104,16 +112,29 @@ class Output:
         """Write meshd's own lines. ``subject`` is the process that they are about, if there is one."""
         for line in text.strip("\n").split("\n"):
             if cleaned := clean_line(line, colour=True):
-                self._add(subject, OWN_NAME, cleaned)
+                self._keep(subject, OWN_NAME, cleaned)
+                self._show(subject, OWN_NAME, cleaned)
 
-    def write(self, name: str, line: str) -> None:
-        """Write a line of a process, unless it has only control sequences."""
-        if text := clean_line(line, colour=True):
-            self._blank_lines[name] = 0
-            self._add(name, name, text)
-        elif not line.strip() and self._blank_lines[name] < MAX_BLANK_LINES:
-            self._blank_lines[name] += 1
-            self._add(name, name, "")
+    def write(self, name: str, part: str) -> None:
+        """Write a text from the ``LineReader`` of a process, unless it has only control sequences."""
+        beginning = self._unfinished.pop(name, "")
+        text = clean_line(part.removesuffix("\n"), colour=True)
+        is_blank = not (beginning or part.strip()) and self._blank_lines[name] < MAX_BLANK_LINES
+        if text or is_blank:
+            self._blank_lines[name] = 0 if text else self._blank_lines[name] + 1
+            self._show(name, name, text)
+        if not part.endswith("\n"):
+            self._unfinished[name] = beginning + part
+            return
+        whole = clean_line(beginning + part[:-1], colour=True) if beginning else text
+        if whole or is_blank:
+            self._keep(name, name, whole)
+
+    def unfinished_lines(self, subjects: Collection[str]) -> list[Line]:
+        """The lines of these subjects, or else of all, that are not in the history because they have no end yet."""
+        names = (name for name in self._unfinished if not subjects or name in subjects)
+        texts = ((name, clean_line(self._unfinished[name], colour=True)) for name in names)
+        return [Line(self.history.next_number, name, name, text) for name, text in texts if text]
 
     @contextlib.contextmanager
     def follow(self, subjects: Collection[str], style: Style) -> Iterator[Backlog]:
@@ -129,11 +150,20 @@ class Output:
         """The text of lines from the history."""
         return "".join(self._format(line.author, line.text, style) for line in lines)
 
-    def _add(self, subject: str, author: str, text: str) -> None:
+    def _keep(self, subject: str, author: str, text: str) -> None:
+        """Handle a whole line."""
         self.history.add(subject, author, text)
+        self._send(subject, author, text, is_whole=True)
+
+    def _send(self, subject: str, author: str, text: str, *, is_whole: bool) -> None:
         for backlog, subjects, style in self._followers:
-            if (not subjects or subject in subjects) and (author == subject or not style.is_plain):
+            is_wanted = (not subjects or subject in subjects) and (author == subject or not style.is_plain)
+            if is_wanted and style.is_whole == is_whole:
                 backlog.add(self._format(author, text, style))
+
+    def _show(self, subject: str, author: str, text: str) -> None:
+        """Handle a line, or a part of one."""
+        self._send(subject, author, text, is_whole=False)
         if streams.is_full(self._stream):
             # To wait would stop the event loop, and then the processes.
             self._dropped_lines += 1
@@ -181,7 +211,10 @@ def open_terminal(columns: int) -> Iterator[Terminal]:
 
 
 class LineReader:
-    """Passes on the lines from a pipe or a terminal. The caller closes the descriptor."""
+    """Passes on the lines from a pipe or a terminal. The caller closes the descriptor.
+
+    ``on_line`` gets each line with its newline. A text without one is a part of a line, whose rest comes later.
+    """
 
     def __init__(
         self, descriptor: int, on_line: Callable[[str], None], on_data: Callable[[bytes], None] | None = None
@@ -190,37 +223,41 @@ class LineReader:
         self._descriptor = descriptor
         self._on_line = on_line
         self._on_data = on_data
-        self._partial = b""
-        self._is_line_shown = False
-        """Whether the beginning of the present line is passed on. Its end alone is then no blank line."""
+        self._decoder = codecs.getincrementaldecoder("utf-8")("replace")
+        self._parts: list[str] = []
+        """Those of the present line that are not passed on yet."""
+        self._size = 0
+        """That of the whole present line."""
         self.shows_prompts = True
         """Whether a text without a line end is passed on after a pause."""
 
     async def run(self) -> None:
         """Read until the end of the stream."""
+        delay = math.inf
         while True:
-            delay = math.inf
-            if self.shows_prompts and self._partial and not is_progress(self._partial.decode(errors="replace")):
-                delay = PARTIAL_LINE_DELAY
             with trio.move_on_after(delay) as timeout:
                 await trio.lowlevel.wait_readable(self._descriptor)
-            if timeout.cancelled_caught:
-                self.flush()
-            elif self._read() == b"":
+            # The event loop may have been busy, so that this was no pause of the process.
+            data = self._read()
+            if data == b"":
                 return
+            if timeout.cancelled_caught and not data:
+                self._pass_prompt()
+            delay = PARTIAL_LINE_DELAY if data and self._parts and self.shows_prompts else math.inf
 
     def flush(self) -> None:
-        """Pass on what has arrived, also a line without an end."""
-        # A process that never pauses must not block the others.
-        for _ in range(MAX_LINE_SIZE // KIB):
+        """Pass on what has arrived, and end the present line."""
+        for _ in range(FLUSH_READS):
             if not self._read():
                 break
-        self._end_line()
+        self._add(self._decoder.decode(b"", final=True))
+        if self._size:
+            self._end_line()
 
     def _read(self) -> bytes | None:
         """The bytes that were read; b"" at the end, and None if there are none now."""
         try:
-            data = os.read(self._descriptor, MAX_LINE_SIZE)
+            data = os.read(self._descriptor, READ_SIZE)
         except BlockingIOError:
             return None
         except OSError:
@@ -228,17 +265,29 @@ class LineReader:
             data = b""
         if data and self._on_data is not None:
             self._on_data(data)
-        *lines, self._partial = (self._partial + data).split(b"\n")
+        *lines, rest = self._decoder.decode(data).split("\n")
         for line in lines:
-            if line.strip() or not self._is_line_shown:
-                self._on_line(line.decode(errors="replace"))
-            self._is_line_shown = False
-        if len(self._partial) >= MAX_LINE_SIZE:
+            self._add(line)
+            self._end_line()
+        self._add(rest)
+        if self._size > MAX_LINE_SIZE:
             self._end_line()
         return data
 
+    def _add(self, text: str) -> None:
+        if text:
+            self._parts.append(text)
+            self._size += len(text)
+
+    def _pass_prompt(self) -> None:
+        text = "".join(self._parts)
+        if is_progress(text):
+            self._parts = [text]
+        elif text:
+            self._parts = []
+            self._on_line(text)
+
     def _end_line(self) -> None:
-        line, self._partial = self._partial, b""
-        if line:
-            self._is_line_shown = True
-            self._on_line(line.decode(errors="replace"))
+        line = "".join(self._parts)
+        self._parts, self._size = [], 0
+        self._on_line(f"{line}\n")

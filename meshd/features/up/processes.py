@@ -256,7 +256,9 @@ class Starter:
     def _follow_log(self, name: str, child: Child, on_line: Callable[[str], None]) -> Process:
         assert child.stderr is not None
         self.resources.enter_context(child.stderr)
-        return Process(name, child, self._run_reader(LineReader(child.stderr.fileno(), on_line)))
+        reader = LineReader(child.stderr.fileno(), lambda line: on_line(line.removesuffix("\n")))
+        reader.shows_prompts = False
+        return Process(name, child, self._run_reader(reader))
 
     def _run_reader(self, reader: LineReader) -> LineReader:
         self.output_nursery.start_soon(reader.run)

@@ -9,6 +9,7 @@ import contextlib
 import json
 import math
 import signal
+from collections import deque
 from collections.abc import AsyncIterator
 from typing import Final
 
@@ -135,8 +136,11 @@ class Server:
     async def _send_logs(self, client: Client, request: Request, lines: AsyncIterator[bytes]) -> None:
         output = self.supervisor.starter.output
         subjects = {self.supervisor.find_entry(name).name for name in request.names}
-        style = Style(request.colour, request.is_plain)
-        earlier = output.format_lines(output.history.select(subjects, request.tail, only_own=style.is_plain), style)
+        style = Style(request.colour, request.is_plain, request.is_whole)
+        selected = output.history.select(subjects, only_own=style.is_plain)
+        if not (request.follow and style.is_whole):
+            selected += output.unfinished_lines(subjects)
+        earlier = output.format_lines(deque(selected, request.tail), style)
         if not request.follow:
             await client.send(Reply(earlier, code=0))
             return

@@ -26,7 +26,7 @@ class Connection:
     """A blocking socket for the messages of ``features/up/messages.py``."""
 
     sock: socket.socket
-    _rest: bytes = attrs.field(default=b"", init=False)
+    _rest: bytearray = attrs.field(factory=bytearray, init=False)
 
     def send(self, message: Request | Input) -> None:
         """Send a message. If ``meshd up`` has ended, ``receive`` shows it."""
@@ -39,8 +39,11 @@ class Connection:
             data = self.sock.recv(RECEIVE_SIZE)
         except ConnectionError:
             return None
-        *lines, self._rest = (self._rest + data).split(b"\n")
-        return [Reply(**json.loads(line)) for line in lines] if data else None
+        self._rest += data
+        if b"\n" not in data:
+            return [] if data else None
+        *lines, self._rest = self._rest.split(b"\n")
+        return [Reply(**json.loads(line)) for line in lines]
 
 
 @contextlib.contextmanager

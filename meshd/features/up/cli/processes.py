@@ -57,8 +57,16 @@ def logs(
 
     Example: meshd logs api -f
     """
-    is_plain = len(names or ()) == 1 and not sys.stdout.isatty()
-    request = Request("logs", names or [], follow, tail and min(tail, sys.maxsize), use_colour(sys.stdout), is_plain)
+    is_piped = not sys.stdout.isatty()
+    request = Request(
+        "logs",
+        names or [],
+        follow,
+        tail and min(tail, sys.maxsize),
+        colour=use_colour(sys.stdout),
+        is_plain=is_piped and len(names or ()) == 1,
+        is_whole=is_piped,
+    )
     with send_request(request) as connection:
         code = _show_replies(connection, needs_reader=True)
     if code is None and not follow:
