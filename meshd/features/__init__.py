@@ -37,6 +37,7 @@ class Feature(NamedTuple):
     * ``kinds``: its kinds (``config/extensions/registry.py``)
     * ``validators``: the function that validates each of them (``config/validation/registry.py``)
     * ``analyzers``: a module with analyzers (``analysis/analyzers/registry.py``)
+    * ``project``: a function that adds to the ``Surroundings`` of some files (``analysis/repository/runner.py``)
     * ``control``: a function that opens it in a control plane, and returns its ``FeatureParts`` (``app/control/start.py``)
 
     The callers of the other parts name the feature.
@@ -56,6 +57,7 @@ FEATURES: Final[Mapping[str, Feature]] = {
             "proxy_settings": "membership:with_project_defaults",
             "run_settings": "membership:join_project",
             "control_access": "membership:project_access",
+            "project": "analysis:with_project",
         },
     ),
     "nginx": Feature(

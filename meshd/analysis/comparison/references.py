@@ -15,11 +15,9 @@ import attrs
 
 from meshd.analysis.analyzers.context import AnalyzerContext
 from meshd.analysis.analyzers.fields import (
-    field_values,
     has_variable,
     ingress_backends,
     ingress_secrets,
-    policy_sources,
 )
 from meshd.analysis.analyzers.index import destinations, tls_blocks, zero_weight_ids
 from meshd.analysis.analyzers.istio.destination_rules import UNKNOWN_HOST
@@ -49,6 +47,7 @@ from meshd.config.kinds.networking.virtual_service import Destination, VirtualSe
 from meshd.config.kinds.problems import Level, with_paths
 from meshd.config.kinds.registry import CORE, INGRESS
 from meshd.config.kinds.security import AuthorizationPolicy
+from meshd.config.model.callers import named_callers
 from meshd.config.model.codes import Code
 from meshd.config.model.discovery.kubernetes import known_workload, labels_text, service_account_of
 from meshd.config.model.findings import Finding
@@ -58,8 +57,6 @@ from meshd.config.model.resource import target_refs
 from meshd.config.yaml.document import Document, Key, Origin, Path
 from meshd.grouping import grouped
 
-_PRINCIPAL: Final = re.compile(r"[^/]+/ns/([^/*]+)/sa/([^/*]+)")
-_ACCOUNT: Final = re.compile(r"(?:([^/]+)/)?([^/]+)")
 _NGINX_ANNOTATION: Final = re.compile(r"nginx\.ingress\.kubernetes\.io/(auth|auth-tls|proxy-ssl)-secret")
 
 
@@ -362,7 +359,11 @@ class _Resolver:
         policy = self._document.resource
         if policy.provider is not None:
             yield self._global(("spec", "provider"), "provider", policy.provider.name)
-        for path, namespace, account in _named_accounts(policy, self._document.namespace):
+        for caller in named_callers(policy):
+            identity = caller.identity(self._document.namespace)
+            if not identity.is_exact:
+                continue
+            path, namespace, account = caller.path, identity.namespace, identity.account
             workloads = self._inventory.running_as(namespace, account)
             accounts = self._inventory.named("ServiceAccount", namespace, account)
             name = f"{namespace}/{account}"
@@ -491,20 +492,3 @@ def _container_ports(definition: Definition) -> set[str] | None:
 def _has_container_port(definition: Definition, wanted: str) -> bool:
     ports = _container_ports(definition)
     return ports is None or wanted in ports
-
-
-def _named_accounts(policy: AuthorizationPolicy, own_namespace: str) -> Iterator[tuple[Path, str, str]]:
-    """The service accounts that a policy names without a wildcard, each after its field and its namespace."""
-    principals: list[tuple[Path, str]] = []
-    for path, source in policy_sources(policy):
-        principals += field_values(source, path, "principals", "notPrincipals")
-        for value_path, value in field_values(source, path, "serviceAccounts", "notServiceAccounts"):
-            if account := _ACCOUNT.fullmatch(value):
-                yield value_path, account[1] or own_namespace, account[2]
-    for rule_path, rule in with_paths(policy.rules, "spec", "rules"):
-        for path, condition in with_paths(rule.when, *rule_path, "when"):
-            if condition.key == "source.principal":
-                principals += field_values(condition, path, "values", "notValues")
-    for path, value in principals:
-        if principal := _PRINCIPAL.fullmatch(value):
-            yield path, principal[1], principal[2]

@@ -67,7 +67,8 @@ def compare(request: Request, surroundings: Surroundings, revision: str) -> Repo
     cache, reader = RenderCache(), SourceReader(request.namespace)
     analysis = run_analysis(request, surroundings, cache)
     paths = _earlier_paths(git, commit, request)
-    needs = Needs(paths.values(), _used_places(analysis.content, git.root))
+    procfiles = [place_of(analysis.procfile, git.root)] if analysis.procfile else []
+    needs = Needs(paths.values(), (*_used_places(analysis.content, git.root), *procfiles))
     with tempfile.TemporaryDirectory(prefix="meshd-") as directory:
         root = Path(os.path.realpath(directory), "repository")
         checkout = Checkout(git.root, needs, root)

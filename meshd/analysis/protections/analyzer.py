@@ -32,4 +32,4 @@ def check_protections(context: AnalyzerContext) -> Iterable[Finding]:
 
 def has_protections(mesh: Mesh) -> bool:
     """Whether there is anything to analyze."""
-    return bool(protections_of(mesh) or mesh.envoy_filters)
+    return bool(protections_of(mesh) or mesh.envoy_filters or mesh.egress_policies)

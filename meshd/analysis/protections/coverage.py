@@ -24,6 +24,7 @@ from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.policies.selection import applies_to, protections_of
 from meshd.config.compiler.servers import servers_of
 from meshd.config.compiler.view import PolicyCandidates, ProxyView, targets_of
+from meshd.config.kinds.fields import DEFAULT_NAMESPACE
 from meshd.config.kinds.security import PeerAuthentication
 from meshd.config.model.discovery.kubernetes import DEFAULT_GATEWAY, GATEWAY_LABELS, GATEWAY_PROXY, KnownWorkload
 from meshd.config.model.discovery.services import Service
@@ -31,7 +32,7 @@ from meshd.config.model.discovery.workloads import APP_PORT, selects
 from meshd.config.model.gateway_api.annotations import GATEWAY_NAME
 from meshd.config.model.hosts import covers, resolve
 from meshd.config.model.mesh import Mesh
-from meshd.config.model.proxy import GATEWAY, ProxyAttributes, with_workload_group_labels
+from meshd.config.model.proxy import GATEWAY, TEST_ACCOUNT, ProxyAttributes, with_workload_group_labels
 from meshd.config.model.replacement import replaced_labels, replaced_namespace, selects_labels
 from meshd.config.model.resource import NamedResource, selector_labels, target_refs
 from meshd.errors import ConfigError
@@ -276,11 +277,26 @@ class Coverage:
         return {str(policy): policy for policy in self.policies}
 
     @cached_property
+    def is_project(self) -> bool:
+        """Whether it is the mesh of ``meshd up``."""
+        return any(document.is_project_default for document in self.config.documents)
+
+    @cached_property
     def accounts(self) -> Names:
-        """The known identities, without their trust domain."""
+        """The known identities, as ``NAMESPACE/ACCOUNT``."""
         pairs = {(scope.namespace, scope.service_account) for scope in self.config.proxies}
         pairs.update((each.namespace, account_of(each)) for each in self.config.pods.everything if each.document)
+        if self.is_project:
+            # Each line has a Service, also after its process has exited.
+            lines = (service.name for service in self._services.get(DEFAULT_NAMESPACE, ()))
+            pairs.update((DEFAULT_NAMESPACE, account) for account in (*lines, TEST_ACCOUNT))
         return _account_names(frozenset(pairs))
+
+    @cached_property
+    def caller_namespaces(self) -> Names:
+        """The namespaces that exist, or have workloads or services."""
+        declared = (document.name for document in self.config.documents if document.kind == "Namespace")
+        return Names({*declared, *self.namespaces})
 
     @cached_property
     def published_hosts(self) -> set[str]:
@@ -424,7 +440,7 @@ class _LabelSets:
 @lru_cache(maxsize=1)
 def _account_names(pairs: frozenset[tuple[str, str]]) -> Names:
     """Their index of typos is expensive, and most changes leave the accounts as they are."""
-    return Names(f"ns/{namespace}/sa/{account}" for namespace, account in pairs if account)
+    return Names(f"{namespace}/{account}" for namespace, account in pairs if account)
 
 
 def is_default_gateway(proxy: KnownProxy) -> bool:

@@ -16,6 +16,7 @@ import attrs
 from meshd.analysis.analyzers.meshd.authz_values import DOT_FILES, looks_like_pattern
 from meshd.analysis.explain.config import POLICY_PATTERN
 from meshd.analysis.protections.examples import match_examples
+from meshd.config.kinds.security import CALLER_FIELDS, IDENTITY_FIELDS, IDENTITY_KEYS
 from meshd.net.address import Address
 from meshd.net.http.headers import RequestHead
 from meshd.policy.authz.rules import Test, compile_rule, compile_scope
@@ -38,14 +39,13 @@ from meshd.protocol.snapshot.rules import AuthorizationRule, Operation, Source
 from meshd.request.exchange import ConnectionInfo, Exchange, NamedFilter
 
 ALL_TRAFFIC: Final = AuthorizationRule()
-_CONNECTION_KEYS: Final = ("source.principal", "source.namespace", "destination.port")
+_CONNECTION_KEYS: Final = (*IDENTITY_KEYS, "destination.port")
 """The conditions that an anonymous client cannot choose, and that a sample request has."""
 ANY_LABEL: Final = "any-name"
 """Replaces the wildcard of a host in a sample request."""
 _STRANGER: Final = Address("11.22.33.44", 0)
 """The client of sample requests. Lists often have the private, reserved and example ranges, so it is in none."""
 _DESTINATION_KEYS: Final = ("destination.port", "connection.sni")
-_IDENTITY_KEYS: Final = ("source.principal", "source.namespace")
 
 
 class Matching(Enum):
@@ -119,11 +119,10 @@ class Effect:
     @cached_property
     def needs_identity(self) -> bool:
         """Whether it matches only callers with a certificate."""
-        if any(condition.values and condition.key in _IDENTITY_KEYS for condition in self.rule.conditions):
+        if any(condition.values and condition.key in IDENTITY_KEYS for condition in self.rule.conditions):
             return True
         return bool(self.rule.sources) and all(
-            source.principals or source.namespaces or source.service_accounts or source.trust_domains
-            for source in self.rule.sources
+            any(getattr(source, field.compiled) for field in IDENTITY_FIELDS) for source in self.rule.sources
         )
 
     @property
@@ -278,14 +277,11 @@ def without_headers(rule: AuthorizationRule) -> AuthorizationRule:
 
 def names_clients(source: Source) -> bool:
     """Whether a source matches only the clients that it lists."""
-    workloads = source.principals or source.namespaces or source.service_accounts or source.trust_domains
-    names_any = workloads or source.request_principals or source.ip_blocks or source.remote_ip_blocks
-    return bool(names_any) and not _is_everyone(source)
+    return any(getattr(source, field.compiled) for field in CALLER_FIELDS) and not _is_everyone(source)
 
 
 def _excepts_clients(source: Source) -> bool:
-    workloads = source.not_principals or source.not_namespaces or source.not_service_accounts
-    return bool(workloads or source.not_request_principals or source.not_ip_blocks or source.not_remote_ip_blocks)
+    return any(getattr(source, f"not_{field.compiled}") for field in CALLER_FIELDS)
 
 
 def admits_only_known(part: Any) -> bool:

@@ -15,6 +15,7 @@ from meshd.analysis.analyzers.meshd.protections import (
 )
 from meshd.analysis.analyzers.suppression import without_suppressed_findings
 from meshd.analysis.explain.config import MeshConfiguration
+from meshd.analysis.protections.callers import caller_problems
 from meshd.analysis.protections.coverage import Coverage, Evidence, KnownProxy, Policy
 from meshd.analysis.protections.gaps import ACCESS_POLICY_KINDS, GapCheck, restricts_traffic
 from meshd.analysis.protections.placement import find_misplaced, misplaced_finding
@@ -100,7 +101,9 @@ def _problems(coverage: Coverage, policies: Iterable[Policy], *, with_patches: b
         problems = (
             _problems_at(coverage, policy, proxies, routes) if proxies else filter(None, [selectors.problem(policy)])
         )
-        yield from ((str(policy), problem) for problem in problems)
+        yield from ((str(policy), problem) for problem in (*problems, *caller_problems(coverage, policy)))
+    for policy in coverage.mesh.egress_policies:
+        yield from ((str(policy), problem) for problem in caller_problems(coverage, policy))
     with suppress(ConfigError):
         yield from rewrite_problems(coverage)
     if with_patches and coverage.mesh.envoy_filters:

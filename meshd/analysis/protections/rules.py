@@ -9,7 +9,6 @@ from typing import Final
 
 import attrs
 
-from meshd.analysis.analyzers.fields import field_values, policy_sources
 from meshd.analysis.analyzers.meshd.protections import (
     COVERS_NO_TRAFFIC,
     OPEN_TO_EVERYONE,
@@ -57,7 +56,7 @@ class RuleCheck:
             return
         kinds = [self._other_spellings(), self._visitor_addresses()]
         if isinstance(spec, AuthorizationPolicy):
-            kinds += (self._unmatchable_rules(), self._misspelt_principals())
+            kinds.append(self._unmatchable_rules())
             kinds += [chain(self._overridden_rules(), self._split_rules())] if spec.action is Action.ALLOW else []
         for problems in kinds:
             yield from islice(problems, 1)
@@ -125,14 +124,6 @@ class RuleCheck:
                 may_match = all(selector.get(name, value) == value for name, value in proxy.scope.labels)
                 if may_match and proxy.evidence is Evidence.ASSUMED:
                     yield from (target.number for target in targets_of(coverage.mesh, proxy.scope))
-
-    def _misspelt_principals(self) -> Iterator[Problem]:
-        for path, source in policy_sources(self._policy.resource):
-            for value_path, value in field_values(source, path, "principals", "notPrincipals"):
-                domain, _, account = value.partition("/")
-                if "*" not in account and (meant := self._coverage.accounts.misspelt_as(account)):
-                    message = f'no known workload has the identity "{value}"; did you mean {domain}/{meant}?'
-                    yield COVERS_NO_TRAFFIC.problem(value_path, message, at_value=True)
 
     def _verifies_tokens(self, proxy: KnownProxy) -> bool:
         return any(isinstance(policy.resource, RequestAuthentication) for policy in self._coverage.selecting(proxy))

@@ -23,7 +23,7 @@ from meshd.analysis.protections.coverage import (
     is_default_gateway,
 )
 from meshd.config.kinds.fields import PolicyTargetReference
-from meshd.config.kinds.problems import ANY_RESOURCE, MissingKind, MissingTarget, Problem
+from meshd.config.kinds.problems import ANY_RESOURCE, Level, MissingKind, MissingTarget, Problem
 from meshd.config.kinds.registry import GATEWAY_API
 from meshd.config.model.discovery.kubernetes import KnownWorkload, labels_text
 from meshd.config.model.gateway_api.annotations import GATEWAY_NAME
@@ -68,7 +68,10 @@ class SelectorCheck:
         if not cause:
             return None
         path = ("spec", "selector") if labels else ("metadata", "namespace")
-        return PROTECTS_NO_WORKLOAD.problem(path, f"this policy protects no workload: {cause}", missing=missing)
+        # A project knows all of its processes, so a typo is certain.
+        level = Level.ERROR if self._coverage.is_project and missing and missing.similar else None
+        message = f"this policy protects no workload: {cause}"
+        return PROTECTS_NO_WORKLOAD.problem(path, message, missing=missing, level=level)
 
     def _missing_target(self, policy: Policy) -> MissingTarget | None:
         target = target_refs(policy.resource)[0]

@@ -17,7 +17,7 @@ from meshd.analysis.analyzers.meshd.gateway_api import NOT_REACHABLE
 from meshd.analysis.analyzers.meshd.ingress import NO_CLASS, is_for_nginx
 from meshd.analysis.analyzers.meshd.protections import with_likely_causes, without_explained
 from meshd.analysis.analyzers.registry import ALL_ANALYZERS, ANALYZERS, CODES, combine_findings, run
-from meshd.analysis.analyzers.suppression import suppressions_from_annotations
+from meshd.analysis.analyzers.suppression import suppressions_from_annotations, without_suppressed_findings
 from meshd.analysis.protections.analyzer import check_protections
 from meshd.analysis.repository.absence import AbsenceCheck, Certainty, unread_reason
 from meshd.analysis.repository.content import Content, read_content, read_store
@@ -48,12 +48,13 @@ from meshd.config.kinds.registry import INGRESS
 from meshd.config.model.findings import NOTHING_FOUND, Finding
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.model.routing.ingress import CLASS, controllers, serves_ingress
-from meshd.config.yaml.document import Document, Key, Origin
+from meshd.config.yaml.document import DEFAULTS_FILE, Document, Key, Origin
 from meshd.control.sources.sidecars.workloads import (
     drop_redeclared_services,
     is_user_actionable,
     join_groups,
 )
+from meshd.features import load_parts
 from meshd.grouping import grouped
 from meshd.text import format_count
 
@@ -89,6 +90,10 @@ class Surroundings:
     """The proxies that have registered there."""
     additional: tuple[Analyzer, ...] = ()
     """Analyzers of other packages."""
+    defaults: tuple[Document, ...] = ()
+    """The resources of ``meshd up``, which those of the files replace."""
+    procfile: str = ""
+    """The Procfile of the project whose store has the files."""
 
 
 @attrs.frozen
@@ -104,6 +109,7 @@ class Analysis:
     by_annotation: Mapping[str, frozenset[str]]
     analyzed: frozenset[Key]
     unreadable: frozenset[Key]
+    procfile: str = ""
 
 
 def _with_distinct_skips(findings: Sequence[Finding]) -> tuple[Finding, ...]:
@@ -132,6 +138,7 @@ def run_analysis(
         # Only a control plane that reads these files has registrations for them.
         is_store = request.complete is None and bool(surroundings.proxies)
         extent = extent_of(content, complete=is_store or request.complete)
+    surroundings = _with_project(surroundings, content, request)
     levels = Levels(content, extent)
     analyzers = (*select_analyzers(request.analyzers), *surroundings.additional)
     findings: list[Finding] = []
@@ -163,14 +170,32 @@ def run_analysis(
     return Analysis(
         content,
         extent,
-        _with_distinct_skips(findings),
+        _with_distinct_skips(_without_expected(findings, surroundings.defaults)),
         tuple(merged),
         tuple(contexts),
         tuple(unserved),
         by_annotation,
         frozenset(analyzed),
         frozenset(key for each in merged for key in each.unreadable_keys),
+        surroundings.procfile,
     )
+
+
+def _without_expected(findings: Sequence[Finding], defaults: Sequence[Document]) -> Sequence[Finding]:
+    """What a default resource suppresses does not count as suppressed, because it is not in the user's files."""
+    about_defaults = {finding for finding in findings if finding.origin.file == DEFAULTS_FILE}
+    expected = about_defaults.difference(without_suppressed_findings(about_defaults, defaults))
+    return [finding for finding in findings if finding not in expected]
+
+
+def _with_project(surroundings: Surroundings, content: Content, request: Request) -> Surroundings:
+    """Adds what ``meshd up`` would add to these files. With another namespace, they are meant for a server."""
+    if request.namespace not in {"", DEFAULT_NAMESPACE}:
+        return surroundings
+    files = {entry.file for entry in content.entries if entry.key is not None}
+    for with_project in load_parts("project"):
+        surroundings = with_project(surroundings, files)
+    return surroundings
 
 
 def report_of(analysis: Analysis, request: Request) -> Report:
@@ -192,6 +217,7 @@ def report_of(analysis: Analysis, request: Request) -> Report:
         content.unchecked,
         analysis.extent,
         unknown=frozenset(finding for finding in selected if _leaves_result_unknown(finding, analysis)),
+        procfile=analysis.procfile,
     )
 
 
@@ -295,7 +321,8 @@ def _unserved_ingresses(context: AnalyzerContext) -> Iterator[Finding]:
 
 
 def _build_context(loaded: LoadedConfig, surroundings: Surroundings, *, envoy: bool, complete: bool) -> AnalyzerContext:
-    registered = surroundings.registered
+    replaced = {document.key for document in (*loaded.documents, *loaded.invalid)} if surroundings.defaults else set()
+    registered = (*(each for each in surroundings.defaults if each.key not in replaced), *surroundings.registered)
     documents = (
         join_groups(drop_redeclared_services((*loaded.documents, *registered))) if registered else loaded.documents
     )
@@ -364,4 +391,5 @@ def _no_findings(_: AnalyzerContext) -> tuple[Finding, ...]:
 
 def documents_text(report: Report) -> str:
     """``14 documents of 3 files``."""
-    return f"{format_count(report.documents, 'document')} of {format_count(report.files, 'file')}"
+    text = f"{format_count(report.documents, 'document')} of {format_count(report.files, 'file')}"
+    return f"{text} for the processes of {report.procfile}" if report.procfile else text

@@ -84,6 +84,8 @@ class Report:
     """Those of the findings that say what meshd could not check. They make the result unknown."""
     excused: frozenset[Finding] = frozenset()
     """Those that fail at no threshold, because they only say what meshd does not support."""
+    procfile: str = ""
+    """That of the project whose processes the analysis has considered."""
 
 
 def select_findings(

@@ -20,7 +20,8 @@ from meshd.analysis.traffic.names import short_service
 from meshd.analysis.traffic.values import ANY_TEXT
 from meshd.config.kinds.gateway_api.routes import HTTPRoute
 from meshd.config.kinds.networking.virtual_service import HTTPMatchRequest, VirtualService
-from meshd.config.kinds.security import Operation, Source
+from meshd.config.kinds.security import Operation
+from meshd.config.model.callers import Identity, named_callers
 from meshd.config.model.discovery.services import Service
 from meshd.config.model.hosts import MESH
 from meshd.config.model.mesh import Mesh
@@ -53,7 +54,7 @@ class GapSearch:
         """The first of some services and gateways' sites at which the change may refuse a served call; "" if none."""
         mesh = self.before.mesh
         nodes = [node for each in self.changed.resources for node in walk_objects(each.resource)]
-        methods, callers = _named_methods(nodes), _named_callers(nodes, self.before.trust_domain)
+        methods, callers = _named_methods(nodes), _named_callers(self.changed.resources, self.before.trust_domain)
         affected = (host for host in hosts if self.changed.may_affect(CallKind(host, 0), mesh))
         services = (service for host in affected for service in mesh.by_host.get(host, ()))
         groups = chain(
@@ -136,18 +137,14 @@ def _named_methods(nodes: Iterable[object]) -> list[str]:
     return list(dict.fromkeys(methods))
 
 
-def _named_callers(nodes: Iterable[object], trust_domain: str) -> list[str]:
-    sources = (node for node in nodes if isinstance(node, Source))
-    return list(dict.fromkeys(caller for each in sources for caller in _callers_of(each, trust_domain)))
-
-
-def _callers_of(source: Source, trust_domain: str) -> Iterator[str]:
-    accounts = [(ANY_TEXT, ANY_TEXT)]
-    accounts += [(each, ANY_TEXT) for each in (*source.namespaces, *source.notNamespaces)]
-    for each in (*source.serviceAccounts, *source.notServiceAccounts):
-        accounts.append((each.rpartition("/")[0] or "default", each.rpartition("/")[2]))
-    for each in (*source.principals, *source.notPrincipals):
-        namespace = each.partition("ns/")[2].partition("/")[0]
-        accounts.append((namespace or ANY_TEXT, each.partition("sa/")[2] or ANY_TEXT))
-    for namespace, account in accounts:
-        yield f"{trust_domain}/ns/{namespace}/sa/{account}".replace("*", ANY_TEXT)
+def _named_callers(resources: Iterable[Document], trust_domain: str) -> list[str]:
+    """A principal for each caller that they name, and one for all others."""
+    named = [caller.identity(each.namespace) for each in resources for caller in named_callers(each.resource)]
+    principals = (
+        f"{each.trust_domain or trust_domain}/ns/{each.namespace or '*'}/sa/{each.account or '*'}".replace(
+            "*", ANY_TEXT
+        )
+        for identity in (Identity(), *named)
+        for each in (identity._replace(trust_domain=""), identity)
+    )
+    return list(dict.fromkeys(principals))

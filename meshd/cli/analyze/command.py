@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 import sys
 from collections.abc import Mapping
@@ -189,6 +190,7 @@ def analyze(
     """Validate and analyze configuration files, without a running mesh.
 
     It uses Istio's message codes and some of its own. Without PATH it shows the findings of a running control plane.
+    In a project whose `meshd up` does not run, it analyzes ./mesh.
 
     Exit code 1: a finding reaches the failure threshold; 4: the result is unknown, because something was not analyzed;
     65: a file cannot be read; 69: the control plane is unreachable.
@@ -199,6 +201,8 @@ def analyze(
     paths = [*(file or ()), *(paths or ())]
     if paths and control:
         raise typer.BadParameter("give PATH or --control, not both", param_hint="--control")
+    if not paths and not control:
+        paths = _store_of_stopped_project()
     if against is not None and not paths:
         raise typer.BadParameter("needs PATH: name the files in a Git repository, such as `.`", param_hint="--against")
     request = analysis_flags.request(paths)
@@ -212,6 +216,18 @@ def analyze(
     else:
         _print_table(report, subject, findings, request)
     _raise_unless_passed(report, output_flags.failure_threshold)
+
+
+def _store_of_stopped_project() -> list[Path]:
+    """In a pipeline, the mesh of a project does not run, so its files are analyzed."""
+    from meshd.app.project import STORE, find_project
+    from meshd.control import discovery
+
+    place = find_project(os.environ)
+    if place is None or place.directory is None or discovery.find(place.runtime) is not None:
+        return []
+    store = place.directory / STORE
+    return [Path(os.path.relpath(store))] if store.is_dir() else []
 
 
 def _raise_unless_passed(report: Report, threshold: str) -> None:

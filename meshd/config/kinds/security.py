@@ -6,7 +6,7 @@ Sources: Istio's ``security/v1beta1/{peer_authentication,request_authentication,
 from __future__ import annotations
 
 from enum import StrEnum
-from typing import ClassVar
+from typing import ClassVar, Final, NamedTuple
 
 import attrs
 
@@ -139,6 +139,43 @@ class Source:
     notRemoteIpBlocks: tuple[str, ...] = ()
     trustDomains: tuple[str, ...] = ()
     notTrustDomains: tuple[str, ...] = ()
+
+
+class CallerField(NamedTuple):
+    """The names for one property of a caller."""
+
+    name: str
+    negated: str
+    """The two fields of ``Source``."""
+    key: str
+    """That of a condition."""
+    compiled: str
+    """The field of the snapshot's ``Source``. The negated one begins with ``not_``."""
+
+
+PRINCIPALS: Final = CallerField("principals", "notPrincipals", "source.principal", "principals")
+NAMESPACES: Final = CallerField("namespaces", "notNamespaces", "source.namespace", "namespaces")
+SERVICE_ACCOUNTS: Final = CallerField(
+    "serviceAccounts", "notServiceAccounts", "source.serviceAccount", "service_accounts"
+)
+TRUST_DOMAINS: Final = CallerField("trustDomains", "notTrustDomains", "source.trustDomain", "trust_domains")
+REQUEST_PRINCIPALS: Final = CallerField(
+    "requestPrincipals", "notRequestPrincipals", "request.auth.principal", "request_principals"
+)
+IP_BLOCKS: Final = CallerField("ipBlocks", "notIpBlocks", "source.ip", "ip_blocks")
+REMOTE_IP_BLOCKS: Final = CallerField("remoteIpBlocks", "notRemoteIpBlocks", "remote.ip", "remote_ip_blocks")
+
+IDENTITY_FIELDS: Final = (PRINCIPALS, NAMESPACES, SERVICE_ACCOUNTS, TRUST_DOMAINS)
+"""They compare the certificate of a caller."""
+IDENTITY_KEYS: Final = frozenset(field.key for field in IDENTITY_FIELDS)
+ADDRESS_FIELDS: Final = (IP_BLOCKS, REMOTE_IP_BLOCKS)
+CALLER_FIELDS: Final = (*IDENTITY_FIELDS, REQUEST_PRINCIPALS, *ADDRESS_FIELDS)
+"""All fields that name a caller. A check takes them from these lists, so that it misses none."""
+
+
+def field_names(*fields: CallerField) -> tuple[str, ...]:
+    """The names in ``Source``, with the negated ones."""
+    return tuple(name for field in fields for name in (field.name, field.negated))
 
 
 @attrs.frozen

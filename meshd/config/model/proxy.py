@@ -118,6 +118,8 @@ def peer_of(labels: Mapping[str, str], *, workload: str, namespace: str, princip
 
 GROUP: Final = "istio.io/autoRegistrationGroup"
 """Annotation of a registered workload: its group."""
+TEST_ACCOUNT: Final = "tests"
+"""The service account of the command in ``meshd up -- COMMAND``."""
 SERVICE_LABEL: Final = "meshd.dev/service"
 """Label of every registered workload: the service that its sidecar named."""
 LOCALITY_LABEL: Final = "istio-locality"

@@ -14,8 +14,15 @@ import attrs
 from meshd.config.kinds.fields import FALSE, TRUE
 from meshd.config.kinds.problems import Problem, error, no_effect, not_supported, warning, with_paths
 from meshd.config.kinds.security import (
+    ADDRESS_FIELDS,
     ALL_SPELLINGS,
     DRY_RUN,
+    IDENTITY_FIELDS,
+    IDENTITY_KEYS,
+    PRINCIPALS,
+    REQUEST_PRINCIPALS,
+    SERVICE_ACCOUNTS,
+    TRUST_DOMAINS,
     WWW_AUTHENTICATE,
     Action,
     AuthorizationPolicy,
@@ -27,6 +34,7 @@ from meshd.config.kinds.security import (
     RequestAuthentication,
     Rule,
     Source,
+    field_names,
 )
 from meshd.config.validation import fields, selectors
 from meshd.config.yaml.document import Document, Path
@@ -179,16 +187,8 @@ _BRACKETED_KEY = re.compile(
 _HEADER_KEY = "request.headers["
 _PSEUDO_HEADERS = (":method", ":path", ":authority", ":scheme")
 _IP_KEYS = ("source.ip", "remote.ip", "destination.ip")
-_BLOCKS = ("ipBlocks", "notIpBlocks", "remoteIpBlocks", "notRemoteIpBlocks")
-_RELIES_ON_JWT = ("requestPrincipals", "notRequestPrincipals")
-_TRUST_DOMAINS = ("trustDomains", "notTrustDomains")
-_NOT_CUSTOM_FIELDS = (
-    *("namespaces", "notNamespaces", "principals", "notPrincipals", "serviceAccounts", "notServiceAccounts"),
-    *_TRUST_DOMAINS,
-    *_RELIES_ON_JWT,
-)
+_NOT_CUSTOM_FIELDS = field_names(*IDENTITY_FIELDS, REQUEST_PRINCIPALS)
 """Fields of a source that an external authorizer cannot use."""
-_NOT_CUSTOM_KEYS = ("source.namespace", "source.principal", "source.serviceAccount", "source.trustDomain")
 _TEMPLATE = re.compile(r"\{\*\*?\}")
 _UNESCAPED = "letters, digits and -._~!$&'()+,;=:@%"
 _LITERAL = re.compile(r"[A-Za-z0-9\-._~!$&'()+,;=:@%/]*")
@@ -274,7 +274,7 @@ def _check_custom_action(rule: Rule, path: Path) -> Iterator[Problem]:
             if each.source is not None and getattr(each.source, name):
                 yield error((*path, "from", index, "source", name), f"{name} is not supported with action CUSTOM")
     for index, condition in enumerate(rule.when):
-        if condition.key in _NOT_CUSTOM_KEYS or condition.key.startswith("request.auth."):
+        if condition.key in IDENTITY_KEYS or condition.key.startswith("request.auth."):
             yield error((*path, "when", index, "key"), f"{condition.key} is not supported with action CUSTOM")
 
 
@@ -302,7 +302,7 @@ def _check_source(source: Source, path: Path) -> Iterator[Problem]:
     if not any(values.values()):
         yield error(path, "the source is empty: it needs at least one field", at_value=False)
     yield from _check_not_empty(values, path)
-    for name in _BLOCKS:
+    for name in field_names(*ADDRESS_FIELDS):
         yield from fields.check_each(fields.check_subnet, values[name], (*path, name))
     if (source.serviceAccounts or source.notServiceAccounts) and (
         source.principals or source.notPrincipals or source.namespaces or source.notNamespaces
@@ -312,11 +312,11 @@ def _check_source(source: Source, path: Path) -> Iterator[Problem]:
             "serviceAccounts already identify the caller: remove namespaces and principals, or add another source",
             at_value=False,
         )
-    for name in ("serviceAccounts", "notServiceAccounts"):
+    for name in field_names(SERVICE_ACCOUNTS):
         yield from _check_service_accounts(values[name], (*path, name))
-    for name in _TRUST_DOMAINS:
+    for name in field_names(TRUST_DOMAINS):
         yield from fields.check_each(_check_trust_domain, values[name], (*path, name))
-    for name in ("principals", "notPrincipals"):
+    for name in field_names(PRINCIPALS):
         for index, principal in enumerate(values[name]):
             if principal.startswith("spiffe://"):
                 yield no_effect(

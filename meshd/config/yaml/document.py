@@ -121,6 +121,11 @@ class Document:
         return f"{self.namespace}/{self.name}"
 
     @property
+    def is_project_default(self) -> bool:
+        """Whether ``meshd up`` has added it. Only the mesh of a project has such resources."""
+        return self.origin.file == DEFAULTS_FILE
+
+    @property
     def generator(self) -> str:
         """The label, flag or command from which meshd has generated the object; "" if a user wrote it."""
         if self.origin.file in {HOST_LABEL_FILE, PUBLISH_FLAG_FILE, DEFAULTS_FILE}:

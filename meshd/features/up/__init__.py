@@ -12,4 +12,5 @@ lines, and ``terminals.py`` has the input of each process.
 
 ``project.py`` marks the project's directory, by which other commands find the mesh. ``membership.py`` gives a proxy its
 settings, whether the launcher or the user has started it. ``checkouts.py`` finds the ports of other checkouts.
+``analysis.py`` tells ``meshd analyze`` about the Procfile.
 """

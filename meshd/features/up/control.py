@@ -19,12 +19,11 @@ from meshd.app.project import STORE
 from meshd.app.settings import ListenAddress, Logging
 from meshd.app.state import state_home
 from meshd.certs.local.issuer import LOCAL_CA
-from meshd.config.documents.source import DEFAULT_RANK, Entry, SourceSet, read_entries
+from meshd.config.documents.source import Entry, SourceSet
 from meshd.config.yaml.document import DEFAULTS_FILE
-from meshd.config.yaml.loader import Loader
 from meshd.disk.copies import REPLACED_FILES
 from meshd.features.up.project import read_project
-from meshd.features.up.resources import default_resources
+from meshd.features.up.resources import default_entries
 from meshd.features.up.runner.ports import HOST
 from meshd.net.address import Address
 
@@ -57,5 +56,4 @@ def main() -> None:
         console=ListenAddress(Address.parse(sys.argv[2]), explicit=True),
         logging=Logging("json"),
     )
-    text = default_resources(tuple(project.ports), project.gateway_port)
-    program.run(settings, (DefaultsSource(read_entries(Loader(), text, DEFAULTS_FILE, DEFAULT_RANK)),))
+    program.run(settings, (DefaultsSource(default_entries(tuple(project.ports), project.gateway_port)),))

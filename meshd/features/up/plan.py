@@ -17,14 +17,17 @@ from meshd.proxy.flags import Setting
 
 Command = tuple[str, ...]
 
-GATEWAY_ADDRESS: Final = ListenAddress.default("127.0.0.1", 15080)
+GATEWAY_PORT: Final = 15080
 """Applications use 8000 and 8080 themselves."""
+GATEWAY_ADDRESS: Final = ListenAddress.default("127.0.0.1", GATEWAY_PORT)
 CONSOLE_ADDRESS: Final = ListenAddress.default("127.0.0.1", 15081)
 FIRST_PORT: Final = 21000
 """The first value of ``PORT``. foreman's 5000 is also the port of Flask, which ignores the variable."""
 PORT_STEP: Final = 100
 """As in foreman."""
 MAX_PORT: Final = 65535
+GATEWAY_NAMESPACE: Final = "istio-system"
+GATEWAY_SERVICE: Final = "istio-ingressgateway"
 GATEWAY_LABELS: Final = {"istio": "ingressgateway"}
 MAIN_SERVICE: Final = "web"
 RELEASE_SERVICE: Final = "release"

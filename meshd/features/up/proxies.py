@@ -37,7 +37,7 @@ from meshd.app.settings import (
 from meshd.errors import ConfigError, ConnectionLost, MeshdError, StartError
 from meshd.features.up.membership import join_mesh, project_access, with_mesh_defaults
 from meshd.features.up.orders import GATEWAY_NAME, NAME_END, Notice, Order, decode_order, encode
-from meshd.features.up.plan import GATEWAY_LABELS
+from meshd.features.up.plan import GATEWAY_LABELS, GATEWAY_NAMESPACE, GATEWAY_SERVICE
 from meshd.features.up.runner.group import GroupProgram
 from meshd.net.address import Address
 from meshd.net.handover import Channel, Message
@@ -81,7 +81,7 @@ class Proxies:
         settings = GatewaySettings(
             ports=(PortMap(self.gateway.port, self.gateway),),
             default_host=self.gateway.host,
-            workload=Workload("istio-system", service="istio-ingressgateway", labels=tuple(GATEWAY_LABELS.items())),
+            workload=Workload(GATEWAY_NAMESPACE, service=GATEWAY_SERVICE, labels=tuple(GATEWAY_LABELS.items())),
             logging=LOGGING,
             # The applications have ended before it stops.
             drain_timeout=0,

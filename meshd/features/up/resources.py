@@ -12,8 +12,21 @@ from typing import Final
 
 from meshd.analysis.analyzers.istio.annotations import SUPPRESS
 from meshd.app.settings import AUTO_PORT
+from meshd.config.documents.source import DEFAULT_RANK, Entry, read_entries
+from meshd.config.kinds.fields import DEFAULT_NAMESPACE
 from meshd.config.model.discovery.services import HTTP_OR_TCP
-from meshd.features.up.plan import GATEWAY_LABELS, MAIN_SERVICE, host_of
+from meshd.config.yaml.document import DEFAULTS_FILE
+from meshd.config.yaml.loader import Loader
+from meshd.control.sources.sidecars.workloads import Workload
+from meshd.features.up.plan import (
+    FIRST_PORT,
+    GATEWAY_LABELS,
+    GATEWAY_NAMESPACE,
+    GATEWAY_SERVICE,
+    MAIN_SERVICE,
+    host_of,
+)
+from meshd.protocol.messages.proxy import Registration
 
 GATEWAY: Final = "up"
 MAIN_HOSTS: Final = ("localhost", "127.0.0.1")
@@ -29,6 +42,20 @@ Resource = Mapping[str, object]
 def default_resources(services: Sequence[str], gateway_port: int) -> str:
     """The resources as YAML."""
     return "\n---\n".join(map(json.dumps, _resources(services, gateway_port)))
+
+
+def default_entries(services: Sequence[str], gateway_port: int) -> tuple[Entry, ...]:
+    """The resources as a source publishes them."""
+    return read_entries(Loader(), default_resources(services, gateway_port), DEFAULTS_FILE, DEFAULT_RANK)
+
+
+def expected_workloads(services: Sequence[str]) -> Iterator[Workload]:
+    """The registrations of the gateway and of each line, for an analysis while they do not run."""
+    gateway = Registration(kind="gateway", service=GATEWAY_SERVICE, labels=tuple(GATEWAY_LABELS.items()))
+    yield Workload(GATEWAY_NAMESPACE, GATEWAY_SERVICE, GATEWAY_SERVICE, gateway)
+    for port, service in enumerate(services, FIRST_PORT):
+        sidecar = Registration(service=service, address="127.0.0.1", inbound_port=port, app_port=AUTO_PORT)
+        yield Workload(DEFAULT_NAMESPACE, service, service, sidecar)
 
 
 def _resources(services: Sequence[str], gateway_port: int) -> Iterator[Resource]:

@@ -24,8 +24,9 @@ from meshd.config.compiler.policies.waypoints import WaypointPolicies, waypoint_
 from meshd.config.kinds.networking.virtual_service import VirtualService
 from meshd.config.kinds.problems import FIELD_NOT_SUPPORTED, Level, Problem, warning
 from meshd.config.kinds.registry import NETWORKING
-from meshd.config.kinds.security import Action, AuthorizationPolicy
+from meshd.config.kinds.security import IP_BLOCKS, Action, AuthorizationPolicy, field_names
 from meshd.config.model.ambient import SETTING, Binding, Waypoint
+from meshd.config.model.callers import named_callers
 from meshd.config.model.codes import NOT_SUPPORTED, Code
 from meshd.config.model.discovery.kubernetes import KnownWorkload
 from meshd.config.model.discovery.services import Service, Source
@@ -383,4 +384,6 @@ def _deny_differences(policies: Iterable[NamedResource[AuthorizationPolicy]], wa
 
 def _names_callers(policy: AuthorizationPolicy) -> bool:
     sources = (each.source for rule in policy.rules for each in rule.from_ if each.source)
-    return any(each.principals or each.namespaces or each.serviceAccounts or each.ipBlocks for each in sources)
+    has_address = any(getattr(source, name) for source in sources for name in field_names(IP_BLOCKS))
+    has_address |= any(condition.key == IP_BLOCKS.key for rule in policy.rules for condition in rule.when)
+    return has_address or any(named_callers(policy))

@@ -12,22 +12,28 @@ from typing import Final
 import attrs
 
 from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, for_each
-from meshd.analysis.analyzers.fields import field_values, policy_operations, policy_sources
+from meshd.analysis.analyzers.fields import field_values, policy_operations
 from meshd.analysis.analyzers.groups import one_group
 from meshd.analysis.analyzers.index import DescribedWorkload, SortedLabels
 from meshd.config.compiler.gateway import auto_passthrough
 from meshd.config.compiler.servers import HTTP, HTTPS, GatewayServerOnPort, servers_of
 from meshd.config.kinds.networking.proxies import Gateway
-from meshd.config.kinds.problems import Level, Problem
+from meshd.config.kinds.problems import Level, Problem, with_paths
 from meshd.config.kinds.security import (
+    IDENTITY_FIELDS,
+    IDENTITY_KEYS,
+    REQUEST_PRINCIPALS,
     Action,
     AuthorizationPolicy,
+    From,
     MutualTLSMode,
     Operation,
     PeerAuthentication,
     Rule,
     Source,
+    field_names,
 )
+from meshd.config.model.callers import named_callers
 from meshd.config.model.codes import Code
 from meshd.config.model.discovery.kubernetes import GATEWAY_PROXY
 from meshd.config.model.discovery.membership import Target
@@ -70,13 +76,8 @@ AUTHORIZER_NOT_CALLED: Final = Code(
 )
 
 
-IDENTITY_FIELDS: Final = ("principals", "namespaces", "serviceAccounts", "trustDomains")
-NEGATED_IDENTITY_FIELDS: Final = ("notPrincipals", "notNamespaces", "notServiceAccounts", "notTrustDomains")
-IDENTITY_KEYS: Final = frozenset(
-    {"source.principal", "source.namespace", "source.serviceAccount", "source.trustDomain"}
-)
 REQUEST_FIELDS: Final = ("hosts", "notHosts", "methods", "notMethods", "paths", "notPaths")
-TOKEN_FIELDS: Final = ("requestPrincipals", "notRequestPrincipals")
+TOKEN_FIELDS: Final = field_names(REQUEST_PRINCIPALS)
 
 
 @attrs.frozen
@@ -110,18 +111,12 @@ def identities_without_mtls(context: AnalyzerContext, document: Document) -> Ite
     """Finds rules with identities on ports that accept callers without one."""
     if not context.complete and not context.by(one_group, PeerAuthentication).has():
         return  # No resource configures mTLS here, so it is configured elsewhere.
-    scope = ports_of_policy(context, document) if _uses_identity(document.resource) else None
+    scope = ports_of_policy(context, document) if any(named_callers(document.resource)) else None
     if scope is not None:
         modes = {
             context.workloads.mode(each.namespace, each.labels, served.number) for each, served in scope.ports
         } or {context.workloads.mode(namespace, labels, 0) for namespace, labels in scope.labels}
-        yield from _identity_problems(document.resource, modes)
-
-
-def _uses_identity(policy: AuthorizationPolicy) -> bool:
-    fields = (*IDENTITY_FIELDS, *NEGATED_IDENTITY_FIELDS)
-    in_conditions = any(condition.key in IDENTITY_KEYS for rule in policy.rules for condition in rule.when)
-    return in_conditions or any(_nonempty_fields(source, fields) for _, source in policy_sources(policy))
+        yield from dict.fromkeys(_identity_problems(document.resource, modes))
 
 
 def _operations(rule: Rule) -> Iterator[Operation]:
@@ -132,28 +127,39 @@ def _nonempty_fields(value: Source | Operation, names: Sequence[str]) -> list[st
     return [name for name in names if getattr(value, name)]
 
 
+def _identity_tests(policy: AuthorizationPolicy) -> Iterator[tuple[list[Path], list[Path]]]:
+    """For each alternative of each rule: the fields that require an identity, and those that exclude one."""
+    for path, rule in with_paths(policy.rules, "spec", "rules"):
+        conditions = [(at, each) for at, each in with_paths(rule.when, *path, "when") if each.key in IDENTITY_KEYS]
+        required = [(*at, "values") for at, each in conditions if each.values]
+        excluded = [(*at, "notValues") for at, each in conditions if each.notValues]
+        for at, entry in with_paths(rule.from_ or (From(),), *path, "from"):
+            source = entry.source or Source()
+            positive = [(*at, "source", field.name) for field in IDENTITY_FIELDS if getattr(source, field.name)]
+            negative = [(*at, "source", field.negated) for field in IDENTITY_FIELDS if getattr(source, field.negated)]
+            yield positive + required, negative + excluded
+
+
 def _identity_problems(policy: AuthorizationPolicy, modes: set[MutualTLSMode]) -> Iterator[Problem]:
     only_plaintext = modes == {MutualTLSMode.DISABLE}
     accepts_plaintext = bool(modes & {MutualTLSMode.DISABLE, MutualTLSMode.PERMISSIVE})
-    for path, source in policy_sources(policy):
-        positive = _nonempty_fields(source, IDENTITY_FIELDS)
-        negative = _nonempty_fields(source, NEGATED_IDENTITY_FIELDS)
+    for positive, negative in _identity_tests(policy):
         if policy.action is Action.ALLOW and positive and only_plaintext:
             yield IDENTITY_WITHOUT_MTLS.problem(
-                (*path, positive[0]),
+                positive[0],
                 "this rule never allows a caller: its ports accept only plaintext (PeerAuthentication DISABLE), "
                 "so callers have no identity; use PERMISSIVE or STRICT, or ipBlocks",
             )
         elif policy.action is Action.DENY and positive and not negative and accepts_plaintext:
             yield IDENTITY_WITHOUT_MTLS.problem(
-                (*path, positive[0]),
+                positive[0],
                 f"a caller can bypass this rule with plaintext, which the ports accept ({_modes_text(modes)}): it "
                 "then has no identity and is not denied; set the ports to STRICT, or deny every caller except "
                 "the allowed ones",
             )
         elif policy.action is Action.ALLOW and negative and not positive and accepts_plaintext:
             yield IDENTITY_WITHOUT_MTLS.problem(
-                (*path, negative[0]),
+                negative[0],
                 f"callers that use plaintext, which the ports accept ({_modes_text(modes)}), have no identity, so this rule allows them; "
                 'set the ports to STRICT, or add principals: ["*"]',
             )

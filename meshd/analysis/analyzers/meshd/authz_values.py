@@ -15,7 +15,18 @@ from meshd.analysis.analyzers.typos import Names
 from meshd.config.kinds.fields import TRUE
 from meshd.config.kinds.mesh.config import NormalizationType
 from meshd.config.kinds.problems import Level, Problem, with_paths
-from meshd.config.kinds.security import ALL_SPELLINGS, Action, AuthorizationPolicy, Operation, Rule, Source
+from meshd.config.kinds.security import (
+    ALL_SPELLINGS,
+    CALLER_FIELDS,
+    PRINCIPALS,
+    TRUST_DOMAINS,
+    Action,
+    AuthorizationPolicy,
+    Operation,
+    Rule,
+    Source,
+)
+from meshd.config.model.callers import NamedCaller, named_callers
 from meshd.config.model.codes import Code
 from meshd.config.model.hosts import DOMAIN
 from meshd.config.model.routing.request_values import encode_for_path
@@ -92,8 +103,10 @@ def check_policy_values(context: AnalyzerContext, document: Document) -> Iterato
     """Finds values that match nothing, and values that requests can easily bypass."""
     mode = normalization_of(context)
     policy: AuthorizationPolicy = document.resource
+    for caller in named_callers(policy):
+        yield from _check_caller(caller)
     for path, source in policy_sources(policy):
-        yield from _check_source(source, path)
+        yield from _check_exclusions(source, (field.name for field in CALLER_FIELDS), path)
     for path, operation in policy_operations(policy):
         yield from _check_operation(operation, policy.action, mode, path)
         yield from _check_patterns(operation, policy, path)
@@ -104,17 +117,21 @@ def check_policy_values(context: AnalyzerContext, document: Document) -> Iterato
         yield from _check_conditions(rule, path)
 
 
-def _check_source(source: Source, path: Path) -> Iterator[Problem]:
-    for value_path, value in field_values(source, path, "principals", "notPrincipals"):
-        is_misspelt = _USUAL_DOMAIN.misspelt_as(value.partition("/")[0])
-        if is_misspelt or ("*" not in value and ("/" not in value or _WITHOUT_DOMAIN.match(value))):
-            yield NEVER_MATCHES.problem(
-                value_path,
-                f'"{value}" is not a possible principal of a caller: write "cluster.local/ns/NAMESPACE/sa/ACCOUNT", '
-                'or "*" with the beginning or the end of a principal',
-                at_value=True,
-            )
-    yield from _check_exclusions(source, ("principals", "namespaces", "serviceAccounts", "requestPrincipals"), path)
+def _check_caller(caller: NamedCaller) -> Iterator[Problem]:
+    path, field, value = caller
+    is_misspelt = _USUAL_DOMAIN.misspelt_as(value.partition("/")[0])
+    if field == TRUST_DOMAINS and is_misspelt:
+        yield NEVER_MATCHES.problem(
+            path, f'no caller has the trust domain "{value}"; did you mean {DOMAIN}?', at_value=True
+        )
+    is_incomplete = "*" not in value and ("/" not in value or _WITHOUT_DOMAIN.match(value))
+    if field == PRINCIPALS and (is_misspelt or is_incomplete):
+        yield NEVER_MATCHES.problem(
+            path,
+            f'"{value}" is not a possible principal of a caller: write "cluster.local/ns/NAMESPACE/sa/ACCOUNT", '
+            'or "*" with the beginning or the end of a principal',
+            at_value=True,
+        )
 
 
 def _check_exclusions(value: Source | Operation, names: Iterable[str], path: Path) -> Iterator[Problem]:

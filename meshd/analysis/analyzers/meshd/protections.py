@@ -127,4 +127,8 @@ def with_likely_causes(others: Iterable[Finding], findings: Iterable[Finding]) -
     causes = {finding.resource: finding for finding in findings if finding.code == PROTECTS_NO_WORKLOAD.code}
     for other in others:
         cause = causes.get(other.resource) if other.code in SELECTOR_CODES else None
-        yield other if cause is None else attrs.evolve(other, message=cause.message, missing=cause.missing)
+        if cause is None:
+            yield other
+        else:
+            level = Level.ERROR if cause.level is Level.ERROR else other.level
+            yield attrs.evolve(other, level=level, message=cause.message, missing=cause.missing)

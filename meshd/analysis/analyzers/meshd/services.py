@@ -233,9 +233,9 @@ def shared_tcp_ports(context: AnalyzerContext, document: Document) -> Iterator[P
     """Finds Services without an address that have the same TCP port as another one.
 
     In a Kubernetes cluster every Service gets its own address, so files with pods or namespaces are not checked. Files
-    with only Services may be for a cluster, too.
+    with only Services may be for a cluster, too. The sidecars of ``meshd up`` capture no connections.
     """
-    if context.namespaces or context.by(_by_cluster_workload).has():
+    if context.namespaces or context.by(_by_cluster_workload).has() or context.by(_by_project_default).has():
         return
     certain = not context.in_files or context.by(one_group, WorkloadEntry).has()
     # A registered Service is often called by `--bind`, which does not need an address.
@@ -262,6 +262,10 @@ def shared_tcp_ports(context: AnalyzerContext, document: Document) -> Iterator[P
 
 def _by_cluster_workload(document: Document) -> Iterable[Hashable]:
     return () if document.kind in VM_KINDS or known_workload(document) is None else (None,)
+
+
+def _by_project_default(document: Document) -> Iterable[Hashable]:
+    return (None,) if document.is_project_default else ()
 
 
 def _by_tcp_port_without_address(service: Service) -> Iterable[Hashable]:

@@ -19,7 +19,7 @@ from meshd.analysis.explain.config import Labels, MeshConfiguration
 from meshd.analysis.traffic.names import calls_text, short_service
 from meshd.analysis.traffic.narrowing import Narrowing, Selection
 from meshd.analysis.traffic.proposals.paths import SEGMENT, has_pattern, path_patterns, variable_segment_paths
-from meshd.analysis.traffic.proposals.portability import TEST_ACCOUNT, Portability
+from meshd.analysis.traffic.proposals.portability import Portability
 from meshd.analysis.traffic.proposals.services import hosts_sharing_workloads, target_ports
 from meshd.analysis.traffic.simulation import CallConfiguration, Callers
 from meshd.analysis.traffic.variants import PATH, PossibleRequest, plain_request
@@ -27,6 +27,7 @@ from meshd.config.kinds.security import Action, AuthorizationPolicy
 from meshd.config.model.discovery.services import Service
 from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.hosts import NameIndex, resolve
+from meshd.config.model.proxy import TEST_ACCOUNT
 from meshd.config.model.resource import NamedResource, selector_labels, target_refs
 from meshd.errors import ConfigError
 from meshd.grouping import grouped

@@ -11,10 +11,8 @@ from meshd.analysis.explain.config import MeshConfiguration
 from meshd.config.kinds.fields import DEFAULT_NAMESPACE
 from meshd.config.model.discovery.services import HTTP_PORT, Service
 from meshd.config.model.hosts import resolve
-from meshd.config.yaml.document import DEFAULTS_FILE
+from meshd.config.model.proxy import TEST_ACCOUNT
 
-TEST_ACCOUNT: Final = "tests"
-"""The service account of the command in ``meshd up -- COMMAND``."""
 _PRINCIPAL: Final = re.compile(r"([^/]+)/ns/([^/]+)/sa/([^/]+)")
 
 
@@ -30,7 +28,7 @@ class Portability:
     @classmethod
     def of(cls, config: MeshConfiguration) -> Portability:
         """A proposal for Pods may be for a cluster whose Istio is too old for ``serviceAccounts``."""
-        is_project = any(each.origin.file == DEFAULTS_FILE for each in config.documents)
+        is_project = any(each.is_project_default for each in config.documents)
         has_pods = any(each.kind == "Pod" for each in config.documents)
         return cls(is_project, "" if has_pods else config.trust_domain)
 
