@@ -20,6 +20,7 @@ import attrs
 from meshd.analysis.explain.config import MeshConfiguration, account_of, address_of, no_sidecar_reason
 from meshd.analysis.explain.first_hop import is_gateway
 from meshd.config.kinds.fields import look_up
+from meshd.config.kinds.pods import has_ended
 from meshd.config.model.discovery.kubernetes import KnownWorkload
 from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.proxy import spiffe_id
@@ -29,7 +30,6 @@ OTHER_TIME: Final = "the pod with the caller's address did not run at that time,
 NODE_ADDRESS: Final = "the caller's address is that of a node, which many processes share"
 SEVERAL_OWNERS: Final = "workloads with different identities have the caller's address"
 
-FINISHED_PHASES: Final = ("Succeeded", "Failed")
 TIME_RESOLUTION: Final = 1.0
 """Seconds. Kubernetes cuts off the fraction of its times."""
 
@@ -87,11 +87,7 @@ class AddressOwners:
 
 def runs_proxy(config: MeshConfiguration, workload: KnownWorkload) -> bool:
     """Whether a workload has a sidecar now, or its future pods may get one."""
-    if (
-        workload.document is None
-        or workload.document.status.get("phase") in FINISHED_PHASES
-        or workload.spec.get("hostNetwork")
-    ):
+    if workload.document is None or has_ended(workload.document.status) or workload.spec.get("hostNetwork"):
         return False
     return not no_sidecar_reason(config, workload)
 
@@ -128,7 +124,7 @@ def _owner(config: MeshConfiguration, workload: KnownWorkload) -> Owner:
     ends = [
         look_up(each, "state", "terminated", "finishedAt") for each in _mapping_items(status.get("containerStatuses"))
     ]
-    finished = status.get("phase") in FINISHED_PHASES
+    finished = has_ended(status)
     passthrough = any(
         selects(gateway.resource.selector.items(), workload.labels)
         for gateway in config.mesh.gateways

@@ -11,6 +11,7 @@ import attrs
 
 from meshd.config.compiler.policies.authn import disables_mtls, peer_authentications_for
 from meshd.config.kinds.fields import Map
+from meshd.config.kinds.pods import has_ended
 from meshd.config.kinds.security import Action
 from meshd.config.model.discovery.kubernetes import from_pod
 from meshd.config.model.mesh import Mesh
@@ -45,7 +46,7 @@ def pod_addresses(mesh: Mesh, cluster: str, trust_domain: str) -> EndpointGroup:
     assert waypoints is not None
     pods: dict[str, Document] = {}
     for pod in mesh.pods.values():
-        if pod.cluster == cluster and pod.status.get("phase") not in ("Succeeded", "Failed"):
+        if pod.cluster == cluster and not has_ended(pod.status):
             pod_ips = (each.get("ip") for each in pod.status.get("podIPs") or () if isinstance(each, Map))
             for address in map(str, filter(None, (pod.status.get("podIP"), *pod_ips))):
                 # A new pod can get the address of one that is still listed.

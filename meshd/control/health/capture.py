@@ -8,6 +8,7 @@ from typing import Final
 import attrs
 import trio
 
+from meshd.config.kinds.pods import ready_status
 from meshd.config.model.discovery.kubernetes import service_account_of
 from meshd.config.yaml.document import Document
 from meshd.control.health.lines import report
@@ -38,13 +39,13 @@ def find_unready_pods(documents: Sequence[Document]) -> set[UnreadyPod]:
     """
     pods = _select_pods(documents)
     # A pod that is being deleted has no conditions.
-    unready = [pod for pod in pods if _readiness(pod) not in ("True", None)]
+    unready = [pod for pod in pods if ready_status(pod.status) not in ("True", None)]
     result = {_unready_pod(pod) for pod in unready if _is_of_daemon_set(pod)}
     if waiting := {_node_of(pod) for pod in unready if _needs_daemon_set(pod)}:
         served = {_node_of(pod) for pod in pods if _is_of_daemon_set(pod)}
         result |= {UnreadyPod(node, "the node has no such pod", RESTART_PERIOD) for node in waiting - served}
     # Kubernetes marks all pods of a lost node as not ready, and starts none there.
-    working = {_node_of(pod) for pod in pods if _readiness(pod) == "True"} if result else set()
+    working = {_node_of(pod) for pod in pods if ready_status(pod.status) == "True"} if result else set()
     return {pod for pod in result if pod.node in working}
 
 
@@ -69,11 +70,6 @@ def _is_of_daemon_set(pod: Document) -> bool:
         and service_account_of(pod.resource.get("spec")) == DAEMON_SET
         and bool(pod.resource.get("spec", "hostNetwork"))
     )
-
-
-def _readiness(pod: Document) -> str | None:
-    conditions = pod.status.get("conditions") or ()
-    return next((str(each.get("status")) for each in conditions if each.get("type") == "Ready"), None)
 
 
 def _node_of(pod: Document) -> str:

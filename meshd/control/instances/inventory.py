@@ -14,6 +14,7 @@ import attrs
 import trio
 
 from meshd.config.documents.source import ListedClusters
+from meshd.config.kinds.pods import has_ended
 from meshd.config.kinds.registry import CORE
 from meshd.config.model.mesh import Mesh
 from meshd.config.yaml.document import Document
@@ -26,7 +27,7 @@ from meshd.control.instances.processes import Demand, read_process
 from meshd.control.instances.reach import failed_connects, unreachable_reason
 from meshd.control.instances.sidecars import Proxy, silent_proxy
 from meshd.control.instances.starts import StartHistory, record_starts
-from meshd.control.registry.pods import TERMINAL_PHASES, PodIndex, is_injected
+from meshd.control.registry.pods import PodIndex, is_injected
 from meshd.control.registry.proxies import Nodes
 from meshd.control.registry.status import Node, NodeKey, absence_reason
 from meshd.control.sources.sidecars.workloads import Workload
@@ -78,7 +79,7 @@ class _Reporter:
 def _live_pods(documents: Iterable[Document]) -> Iterator[Document]:
     for document in documents:
         is_pod = document.kind == "Pod" and document.key.group == CORE
-        if is_pod and document.status.get("phase") not in TERMINAL_PHASES:
+        if is_pod and not has_ended(document.status):
             yield document
 
 

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 import attrs
 
 from meshd.config.kinds.fields import look_up, look_up_list, look_up_text
+from meshd.config.kinds.pods import job_of, ready_status
 from meshd.config.model.discovery.kubernetes import PROXY, controller_of, named_ports
 from meshd.config.model.discovery.services import Service
 from meshd.config.model.mesh import Mesh
@@ -63,7 +64,8 @@ def read_pod(pod: Document, proxy: Proxy | None, mesh: Mesh | None, now: float, 
         portless_services=tuple(service.host for service in services if not _has_port(pod, service)),
         lacks_image=problem is not None and problem.is_about_image,
     )
-    is_in_mesh = (details.has_proxy_container or proxy is not None) and not _is_of_job(pod.labels)
+    # The failures of a Job's pods concern only that Job.
+    is_in_mesh = (details.has_proxy_container or proxy is not None) and not job_of(pod.labels)
     reader = _Reader(pod, now, events_of if is_in_mesh else lambda *_: None)
     # The sidecar reports its own restarts, which are none of the application.
     crashes = [crash for crash in last_crashes_of(pod) if crash.container != PROXY]
@@ -158,11 +160,6 @@ def _with_sidecar(instance: Instance, sidecar: Instance) -> Instance:
     return attrs.evolve(instance, state=State.FAILED, is_unhealthy=True, may_be_standby=False)
 
 
-def _is_of_job(labels: Mapping[str, str]) -> bool:
-    """The failures of a Job's pods concern only that Job."""
-    return "batch.kubernetes.io/job-name" in labels or "job-name" in labels
-
-
 def _has_proxy_container(pod: Document) -> bool:
     spec = pod.resource.get("spec")
     containers = (*look_up_list(spec, "containers"), *look_up_list(spec, "initContainers"))
@@ -200,12 +197,12 @@ class _Reader:
         )
 
     def with_state(self, instance: Instance, problem: PodProblem | None) -> Instance:
-        conditions = look_up_list(self.pod.status, "conditions")
+        readiness = ready_status(self.pod.status)
         if problem is not None:
             return self._with_problem(instance, problem)
-        if any(look_up_text(condition, "status") == "True" for condition in conditions):
+        if readiness == "True":
             return self.with_crash_loop(instance)
-        if conditions:
+        if readiness is not None:
             # The saved copy of a cluster may be from a release that has named the reason otherwise.
             return attrs.evolve(instance, state=State.STARTING)
         # The source removes the conditions of a pod that is being deleted.

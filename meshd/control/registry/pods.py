@@ -16,6 +16,7 @@ import attrs
 
 from meshd.config.documents.source import ListedClusters
 from meshd.config.kinds.fields import Labels, look_up, look_up_list, look_up_text
+from meshd.config.kinds.pods import has_ended
 from meshd.config.model.discovery.kubernetes import service_account_of
 from meshd.config.model.discovery.localities import CLUSTER, NETWORK, NODE
 from meshd.config.yaml.document import Document
@@ -29,8 +30,18 @@ from meshd.text import mask_unprintable
 
 INJECTED_LABELS: Final = frozenset({NODE, WORKLOAD_NAME, CLUSTER, NETWORK})
 """The labels that the injection gives to a proxy, but not to its pod."""
-TERMINAL_PHASES: Final = frozenset({"Succeeded", "Failed"})
-_IMAGE_REASONS: Final = frozenset({"ErrImagePull", "ImagePullBackOff", "ErrImageNeverPull", "InvalidImageName"})
+_IMAGE_REASONS: Final = frozenset(
+    {
+        "ErrImagePull",
+        "ImagePullBackOff",
+        "ErrImageNeverPull",
+        "InvalidImageName",
+        "ImageInspectError",
+        "RegistryUnavailable",
+        "SignatureValidationFailed",
+    }
+)
+"""Source: the kubelet's ``images/types.go``, and the errors of the container runtime interface."""
 _RUNNING_TEXTS: Final = {
     "ReadinessProbe": "the readiness probe of the container {} fails",
     "StartupProbe": "the startup probe of the container {} has not succeeded",
@@ -96,13 +107,13 @@ class PodProblem:
         return f"{self}; the reason is in its events" if events is None else str(self)
 
     def _is_explained_by(self, event: PodEvent) -> bool:
-        is_own = event.container == self.container
+        is_own = event.container in (self.container, "")
         if self.exit_code is not None:
-            return is_own and event.at >= self.started and event.message.startswith(("Liveness", "Startup"))
+            return is_own and event.at >= self.started and event.stops_container
         if self.is_about_probe:
-            return is_own and event.message.startswith(self.reason.removesuffix("Probe"))
+            return is_own and event.probe == self.reason.removesuffix("Probe")
         # An earlier event is about a step that the pod has passed.
-        return (is_own or not (event.container and self.container)) and event.at >= (self.starting_since or 0.0)
+        return (is_own or not self.container) and event.at >= (self.starting_since or 0.0)
 
     def __str__(self) -> str:
         if template := _RUNNING_TEXTS.get(self.reason):
@@ -194,7 +205,7 @@ class PodIndex:
     def updated(self, documents: Sequence[Document], home: str) -> PodIndex:
         """The index after a change to these resources. The mappings stay the same objects if no pod has changed."""
         removed, added = (
-            [each for each in side if each.kind == "Pod" and each.status.get("phase") not in TERMINAL_PHASES]
+            [each for each in side if each.kind == "Pod" and not has_ended(each.status)]
             for side in difference(self.documents, documents)
         )
         by_address = update_groups(

@@ -213,3 +213,62 @@ def test_old_restarts_of_the_proxy_hide_no_crash_loop():
     end = {"reason": "Error", "exitCode": 1, "startedAt": "2027-01-06T10:00:00Z", "finishedAt": "2027-01-06T10:00:05Z"}
     application(pod).update(lastState={"terminated": end}, state={"running": {"startedAt": "2027-01-06T10:00:45Z"}})
     assert read(pod, epoch_seconds("2027-01-06T10:00:50Z")).is_in_crash_loop
+
+
+COMPLETED = {"reason": "Completed", "exitCode": 0, "finishedAt": "2027-01-05T16:51:20Z"}
+
+
+@pytest.mark.parametrize(
+    ("part", "own", "of_pod", "is_crash"),
+    [
+        ("initContainers", None, "Always", False),
+        ("initContainers", "Never", "Always", False),
+        ("initContainers", "OnFailure", "Always", False),
+        ("initContainers", "Always", "Never", True),
+        ("containers", None, "Always", True),
+        ("containers", None, "OnFailure", False),
+        ("containers", "Never", "Always", False),
+        ("containers", "Always", "Never", True),
+    ],
+)
+def test_exit_code_0_is_a_crash_only_if_the_container_should_always_run(part, own, of_pod, is_crash):
+    pod = running_pod()
+    pod["spec"]["restartPolicy"] = of_pod
+    pod["spec"][part].append({"name": "task", "restartPolicy": own})
+    pod["status"][f"{part[:-1]}Statuses"].append({"name": "task", "state": {"terminated": COMPLETED}})
+    assert bool(read(pod).crashes) is is_crash
+
+
+@pytest.mark.parametrize(
+    ("reason", "message", "container", "is_cause"),
+    [
+        ("Unhealthy", "(combined from similar events): Liveness probe failed: reset", "app", True),
+        ("Unhealthy", "(combined from similar events): Liveness probe failed: reset", "istio-proxy", True),
+        ("Unhealthy", "Liveness probe failed: reset", "istio-proxy", False),
+        ("Unhealthy", "Liveness probe errored and resulted in unknown state: reset", "app", False),
+        ("ProbeWarning", "Liveness probe warning: reset", "app", False),
+        ("FailedPostStartHook", "reset", "app", True),
+    ],
+)
+def test_only_an_event_that_stops_a_container_explains_its_end(reason, message, container, is_cause):
+    event = {"type": "Warning", "reason": reason, "message": message, "lastTimestamp": "2027-01-05T16:51:30Z"}
+    event["involvedObject"] = {"fieldPath": f"spec.containers{{{container}}}"}
+    text = read(recorded("liveness"), events=lambda *_: read_events([event])).reason
+    assert ("reset" in text, "combined" in text) == (is_cause, False)
+
+
+def test_a_restart_of_all_containers_counts_once():
+    pod = running_pod()
+    for container in (*pod["status"]["initContainerStatuses"], *pod["status"]["containerStatuses"]):
+        end = {"reason": "RestartingAllContainers", "exitCode": 137}
+        container.update(restartCount=3, lastState={"terminated": end})
+        container["state"] = {"running": {"startedAt": "2027-01-05T16:51:30Z"}}
+    instance = read(pod)
+    assert (instance.restarts, len(instance.crashes), instance.is_in_crash_loop) == (3, 1, True)
+    assert "istio-proxy" not in instance.reason
+
+
+def test_a_pod_keeps_its_addresses_of_both_families():
+    pod = running_pod()
+    pod["status"]["podIPs"] = [{"ip": "10.244.0.9"}, {"ip": "fd00::9"}]
+    assert trim_object("Pod", pod)["status"]["podIPs"] == pod["status"]["podIPs"]

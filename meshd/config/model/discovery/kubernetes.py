@@ -25,6 +25,7 @@ from meshd.config.kinds.fields import Labels, Map, UntypedResource, look_up, loo
 from meshd.config.kinds.kubernetes import EndpointConditions, EndpointPort, Endpoints, EndpointSlice, ObjectReference
 from meshd.config.kinds.kubernetes import EndpointPort as KubernetesPort
 from meshd.config.kinds.networking.entries import WorkloadEntry
+from meshd.config.kinds.pods import has_ended, is_native_sidecar, job_of, ready_status
 from meshd.config.model.discovery.localities import CLUSTER, REGION, SUBZONE, ZONE, format_locality, locality_of
 from meshd.config.model.discovery.services import Service
 from meshd.config.model.discovery.split import Split
@@ -270,7 +271,7 @@ def controller_of(name: str, labels: Mapping[str, str], status: Mapping[str, Any
     """
     if replica_set := status.get(POD_REPLICA_SET):
         return str(replica_set).removesuffix(f"-{labels.get(TEMPLATE_HASH)}")
-    if job := labels.get("batch.kubernetes.io/job-name") or labels.get("job-name"):
+    if job := job_of(labels):
         return _JOB_SUFFIX.sub("", job)
     for label in _TEMPLATE_HASH_LABELS:
         controller, found, _ = name.rpartition(f"-{labels[label]}-") if labels.get(label) else ("", "", "")
@@ -280,18 +281,14 @@ def controller_of(name: str, labels: Mapping[str, str], status: Mapping[str, Any
 
 
 def _unhealthy_reason(pod: Document) -> str:
-    if pod.status.get("phase") in {"Succeeded", "Failed"}:
+    if has_ended(pod.status):
         return f"the pod {pod.name} has ended"
-    for condition in pod.status.get("conditions") or ():
-        if isinstance(condition, Map) and condition.get("type") == "Ready" and condition.get("status") == "True":
-            return ""
-    return f"the pod {pod.name} is not ready"
+    return "" if ready_status(pod.status) == "True" else f"the pod {pod.name} is not ready"
 
 
 def named_ports(spec: Any) -> Map[str, int]:
     """The TCP ports that the containers name. If two have the same name, the first one counts (Kubernetes)."""
-    init_containers = look_up(spec, "initContainers") or ()
-    sidecars = (each for each in init_containers if look_up(each, "restartPolicy") == "Always")
+    sidecars = filter(is_native_sidecar, look_up(spec, "initContainers") or ())
     ports: dict[str, int] = {}
     for container in (*(look_up(spec, "containers") or ()), *sidecars):
         for port in look_up(container, "ports") or ():

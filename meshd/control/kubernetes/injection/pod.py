@@ -19,6 +19,7 @@ from typing import Any, Final
 import attrs
 
 from meshd.config.kinds.containers import DEFAULT_RESOURCES, Resources, gateway_resources, override_resources
+from meshd.config.kinds.pods import controller_reference
 from meshd.control.kubernetes.injection import probes
 from meshd.control.kubernetes.injection.ambient import dns_settings, is_ambient_pod, without_sidecar_settings
 from meshd.control.kubernetes.injection.annotations import (
@@ -515,9 +516,7 @@ def workload_name(metadata: Mapping[str, Any]) -> str:
     Source: ``GetDeployMetaFromPod`` of Istio's ``pkg/kube``.
     """
     labels = object_at(metadata, "labels")
-    owner: Mapping[str, Any] = next(
-        (each for each in metadata.get("ownerReferences") or () if each.get("controller")), {}
-    )
+    owner = controller_reference(metadata)
     prefix = str(metadata.get("generateName") or "").removesuffix("-")
     if not prefix:
         return str(metadata.get("name") or "")

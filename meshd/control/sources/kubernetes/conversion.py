@@ -67,12 +67,14 @@ def _trim_pod(value: Mapping[str, Any]) -> dict[str, Any]:
         for each in conditions
         if _select_fields(each, ("type",)) == {"type": "Ready"}
     ]
+    is_dual_stack = len(status.get("podIPs") or ()) > 1
+    addresses = ("podIP", "podIPs") if is_dual_stack else ("podIP",)
     return {
         "metadata": _select_fields(metadata, METADATA) | ({"annotations": relevant} if relevant else {}),
         "spec": _select_fields(spec, ("serviceAccountName", "nodeName", "hostNetwork", "hostname"))
         | _user_fields(spec)
         | listed,
-        "status": _select_fields(status, ("phase", "podIP"))
+        "status": _select_fields(status, ("phase", *addresses))
         | {"conditions": ready}
         | status_fields(metadata, spec, status),
     }

@@ -25,11 +25,22 @@ REFRESH_INTERVAL: Final = 30.0
 MAX_EVENTS: Final = 10
 """The latest ones of each pod are kept."""
 _HARMLESS_WARNINGS: Final = frozenset(
-    {"FailedScheduling", "BackOff", "DNSConfigForming", "MissingClusterDNS", "FailedToRetrieveImagePullSecret"}
+    {
+        "FailedScheduling",
+        "BackOff",
+        "DNSConfigForming",
+        "MissingClusterDNS",
+        "FailedToRetrieveImagePullSecret",
+        "CheckLimitsForResolvConf",
+        "LifecycleHTTPFallback",
+        "ProbeWarning",
+    }
 )
 """They repeat the status of a pod, or do not keep it from starting."""
 _MOUNT_TIMEOUT: Final = "Unable to attach or mount volumes"
 """Before Kubernetes 1.28, this event follows the one with the cause."""
+_COMBINED: Final = "(combined from similar events): "
+"""The prefix after ten different messages with one reason. Source: client-go's ``events_cache.go``."""
 
 
 class PodEvent(NamedTuple):
@@ -38,8 +49,20 @@ class PodEvent(NamedTuple):
     at: float
     """Its last occurrence, in seconds since the epoch."""
     container: str
+    """"" if it may concern any container."""
     reason: str
     message: str
+
+    @property
+    def probe(self) -> str:
+        """The kind of probe that has not succeeded, such as "Liveness"; "" for other events."""
+        return self.message.partition(" ")[0] if self.reason == "Unhealthy" else ""
+
+    @property
+    def stops_container(self) -> bool:
+        """Whether the kubelet stops a container for this. It ignores a probe that it could not run ("errored")."""
+        has_failed_probe = self.message.startswith(("Liveness probe failed", "Startup probe failed"))
+        return has_failed_probe or self.reason == "FailedPostStartHook"
 
     @property
     def text(self) -> str:
@@ -121,6 +144,9 @@ def read_events(items: Iterable[object]) -> tuple[PodEvent, ...]:
         moment = _text(item, "series", "lastObservedTime") or _text(item, "lastTimestamp") or _text(item, "eventTime")
         # The path of a container is `spec.containers{NAME}`.
         container = _text(item, "involvedObject", "fieldPath").partition("{")[2].removesuffix("}")
+        if message.startswith(_COMBINED):
+            # The containers of a pod share this event. It has the last message, but the path of the first one.
+            container, message = "", message.removeprefix(_COMBINED)
         events.append(PodEvent(epoch_seconds(moment), container, reason, message[:MAX_MESSAGE_LENGTH]))
     specific = [event for event in events if not event.message.startswith(_MOUNT_TIMEOUT)]
     return tuple(sorted(specific or events)[-MAX_EVENTS:])

@@ -7,11 +7,12 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
+from meshd.config.kinds.pods import Fields, controller_reference, may_complete
 from meshd.config.model.discovery.kubernetes import PROXY
-from meshd.control.kubernetes.injection.selection import INIT, VALIDATION
+from meshd.control.kubernetes.injection.selection import INIT, VALIDATION, find_container
 from meshd.control.sources.kubernetes.kinds import MAX_MESSAGE_LENGTH
 from meshd.protocol.messages.builds import (
     AFTER_READY,
@@ -29,12 +30,12 @@ from meshd.protocol.messages.builds import (
 
 MAX_START_DELAY: Final = 600.0
 """Seconds after the start of the proxy. A later start of a container is not its first one after a reboot."""
-_STARTING_REASONS: Final = frozenset({None, "ContainerCreating", "PodInitializing"})
+_RESTART_OF_ALL: Final = "RestartingAllContainers"
+"""The reason of every container, with exit code 137, after the exit of one has matched a ``RestartAllContainers`` rule."""
+_STARTING_REASONS: Final = frozenset({None, "ContainerCreating", "PodInitializing", _RESTART_OF_ALL})
 _UNKNOWN_ENDS: Final = frozenset({None, "Unknown", "ContainerStatusUnknown"})
 """The kubelet knows no reason for the end of a container in a power failure."""
 _INJECTED: Final = frozenset({PROXY, INIT, VALIDATION})
-
-Fields = Mapping[str, Any]
 
 
 class _Container(NamedTuple):
@@ -66,18 +67,20 @@ class _Container(NamedTuple):
         return (self.fields.get(of) or {}).get(name) or {}
 
 
+def _read_container(status: Fields, spec: Fields, *, is_init: bool) -> _Container:
+    name = str(status.get("name"))
+    is_native_proxy = is_init and name == PROXY
+    runs_once = not is_native_proxy and may_complete(find_container(spec, name), spec, is_init=is_init)
+    return _Container(status, is_init, runs_once)
+
+
 class _Pod:
     def __init__(self, metadata: Fields, spec: Fields, status: Fields) -> None:
         self.metadata, self.spec, self.status = metadata, spec, status
         self.conditions = {each.get("type"): each for each in status.get("conditions") or ()}
-        native = {each.get("name") for each in spec.get("initContainers") or () if each.get("restartPolicy")}
-        runs_once = spec.get("restartPolicy", "Always") != "Always"
         self.containers = [
-            *(
-                _Container(each, is_init=True, runs_once=each.get("name") not in {PROXY, *native})
-                for each in status.get("initContainerStatuses") or ()
-            ),
-            *(_Container(each, runs_once=runs_once) for each in status.get("containerStatuses") or ()),
+            *(_read_container(each, spec, is_init=True) for each in status.get("initContainerStatuses") or ()),
+            *(_read_container(each, spec, is_init=False) for each in status.get("containerStatuses") or ()),
         ]
         self.proxy = next((each for each in self.containers if each.name == PROXY), _Container({}))
         self.is_deleted = bool(metadata.get("deletionTimestamp"))
@@ -119,7 +122,10 @@ def _last_crash(pod: _Pod, container: _Container) -> dict[str, Any]:
         number = restarts + bool(container.state("waiting"))
     if not _is_crash(pod, container, end):
         return {}
-    if container is not pod.proxy:
+    if end.get("reason") == _RESTART_OF_ALL:
+        # The kubelet counts this restart at once, and also for the proxy.
+        number = max(restarts, 1)
+    elif container is not pod.proxy:
         number = _without_reboots(pod, number, end)
     fields = _describe(end) | {"container": container.name, "number": number, "restarts": restarts}
     if container.running_since and not pod.is_deleted:
@@ -139,6 +145,9 @@ def _is_crash(pod: _Pod, container: _Container, end: Fields) -> bool:
     """A reboot of the node ends the sandbox of a pod with all its containers, whatever their exit codes say."""
     if end.get("reason") in _UNKNOWN_ENDS or (container.runs_once and not end.get("exitCode")):
         return False
+    if end.get("reason") == _RESTART_OF_ALL:
+        # The status does not say which container has exited, so this counts once, for the application.
+        return container is next((each for each in pod.containers if not each.is_init and each is not pod.proxy), None)
     sandbox = pod.conditions.get("PodReadyToStartContainers")
     if sandbox is not None:
         return sandbox.get("status") == "True" and _ends_after(end, str(sandbox.get("lastTransitionTime") or ""))
@@ -219,8 +228,8 @@ def _describe(state: Fields) -> dict[str, Any]:
 
 
 def _replica_set(metadata: Fields) -> str:
-    owners = (each for each in metadata.get("ownerReferences") or () if each.get("controller"))
-    return next((str(each.get("name")) for each in owners if each.get("kind") == "ReplicaSet"), "")
+    owner = controller_reference(metadata)
+    return str(owner.get("name")) if owner.get("kind") == "ReplicaSet" else ""
 
 
 def _hold(pod: _Pod) -> str:

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import attrs
 
-from meshd.config.model.discovery.kubernetes import KnownWorkload
+from meshd.config.model.discovery.kubernetes import KnownWorkload, service_account_of
 from meshd.config.model.discovery.services import Protocol, Service
 from meshd.features.mixer.migration.expressions import Comparison, Condition
 from meshd.features.mixer.migration.results import NotConvertible
@@ -157,14 +157,16 @@ def _caller_accounts(labelled: list[Condition], workloads: MeshWorkloads) -> Con
         raise NotConvertible(hint)
     accounts: dict[str, set[bool]] = {}
     for pod in workloads.pods:
-        account = pod.spec.get("serviceAccountName")
+        account = service_account_of(pod.spec)
         matches = all(
             (pod.labels.get(condition.attribute[len("source.labels[") : -1]) in condition.values) is condition.holds
             for condition in labelled
         )
-        if matches and (not account or any(condition.comparison is not Comparison.EQUAL for condition in labelled)):
+        if matches and (
+            account == "default" or any(condition.comparison is not Comparison.EQUAL for condition in labelled)
+        ):
             raise NotConvertible(hint)
-        accounts.setdefault(f"{pod.namespace}/{account or 'default'}", set()).add(matches)
+        accounts.setdefault(f"{pod.namespace}/{account}", set()).add(matches)
     callers = tuple(sorted(account for account, matches in accounts.items() if True in matches))
     shared = [account for account in callers if False in accounts[account]]
     if shared:

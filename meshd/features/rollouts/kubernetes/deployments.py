@@ -13,6 +13,7 @@ from typing import Any, Final
 import attrs
 
 from meshd.config.kinds.fields import freeze
+from meshd.config.kinds.pods import controller_reference
 from meshd.control.kubernetes.injection.selection import object_at
 from meshd.features.rollouts.releases.intent import DEFAULT_DEADLINE
 from meshd.grouping import grouped
@@ -43,7 +44,6 @@ class Deployment:
 def trim_controller(value: Mapping[str, Any]) -> dict[str, Any]:
     """Return what ``current_deployments`` needs of a Deployment or ReplicaSet. A pod template can be large."""
     metadata, spec = value["metadata"], object_at(value, "spec")
-    owners = (owner.get("uid") for owner in metadata.get("ownerReferences") or () if owner.get("controller"))
     revision = str(object_at(metadata, "annotations", REVISION))
     problem = ""
     for condition in object_at(value, "status", "conditions"):
@@ -52,7 +52,7 @@ def trim_controller(value: Mapping[str, Any]) -> dict[str, Any]:
     return {
         "name": metadata.get("name"),
         "uid": metadata.get("uid"),
-        "owner": next(owners, ""),
+        "owner": controller_reference(metadata).get("uid", ""),
         "revision": int(revision[:18]) if revision.isdecimal() else 0,
         "labels": object_at(spec, "template", "metadata", "labels"),
         "spec": freeze({name: field for name, field in spec.items() if name != "template"}),
