@@ -44,7 +44,7 @@ def test_rules(large: Result, broken: list[str], *, is_one_resource: bool) -> No
 @needs_linux
 @pytest.mark.long
 def test_every_row_runs() -> None:
-    command = [sys.executable, "-m", "benchmarks.growth", "--shapes", "many-sites", "--sizes", "20"]
+    command = [sys.executable, "-m", "benchmarks.growth", "--shapes", "many-sites", "--sizes", "20", "--sites", "2"]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert "rows that break a rule" in done.stdout, done.stderr
     assert "BREAKS: fails" not in done.stdout

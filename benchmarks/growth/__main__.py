@@ -2,6 +2,8 @@
 
 A cell has the CPU seconds and the peak MiB of the command, and after "+" those of the control plane. In parentheses
 are the control plane's seconds for the same question again. Below a row, "BREAKS" names each rule that it breaks.
+
+The last table has the CPU time of a request to a gateway whose sites each have a rule.
 """
 
 from __future__ import annotations
@@ -14,6 +16,7 @@ import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 
+from benchmarks.growth import sites
 from benchmarks.growth.lab import Lab
 from benchmarks.growth.rows import NOT_TIMED, ROWS, Row, missing
 from benchmarks.growth.rules import Result, broken_rules
@@ -62,18 +65,23 @@ def main() -> None:
     parser.add_argument("--only", default="", metavar="PATTERN", help="a regular expression that selects rows")
     parser.add_argument("--shapes", nargs="+", choices=SHAPES, default=list(SHAPES))
     parser.add_argument("--sizes", nargs="+", type=int, default=[20, 200, 2000])
+    parser.add_argument("--sites", nargs="*", type=int, default=[10, 1000], help="the sizes of the last table")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--list", action="store_true", help="print the rows, and what is not timed")
     options = parser.parse_args()
     if subjects := missing():
         sys.exit(f"benchmarks/growth/rows.py needs a row or a reason for: {', '.join(subjects)}")
     rows = [row for row in ROWS if re.search(options.only, row.text)]
-    if not rows:
+    site_rows = [name for name in sites.RULES if re.search(options.only, f"sites: {name}")]
+    if not rows and not site_rows:
         parser.error("--only selects no row: see --list")
     if options.list:
-        print(*(row.text for row in rows), *(f"not timed: {name}: {why}" for name, why in NOT_TIMED.items()), sep="\n")
+        print(*(row.text for row in rows), *(f"sites: {name}" for name in site_rows), sep="\n")
+        print(*(f"not timed: {name}: {why}" for name, why in NOT_TIMED.items()), sep="\n")
         return
-    failures = sum(measure(shape, sorted(set(options.sizes)), rows, options.seed) for shape in options.shapes)
+    failures = sum(measure(shape, sorted(set(options.sizes)), rows, options.seed) for shape in options.shapes if rows)
+    if site_rows and options.sites:
+        failures += sites.measure(site_rows, sorted(set(options.sites)))
     print(f"\nrows that break a rule: {failures}")
     sys.exit(bool(failures))
 

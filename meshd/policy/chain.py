@@ -6,7 +6,7 @@ also needs a module and a line in ``config/extensions``.
 
 * Keep the state of a request with ``Exchange.set_state``, and call mesh services with ``Exchange.send_subrequest``.
 * For ``from``, ``to`` and ``when``, wrap its value in ``Scoped``. ``compile_scope`` in ``authz/rules.py`` then decides,
-  and Envoy fails closed.
+  and Envoy fails closed. Find rules of your own with ``authz/index.py``.
 * Before it changes the host or path, call ``remember_url`` in ``authz/aliases.py``. Add a row to
   ``tests/security/test_rewrites.py``.
 * Before it keeps or copies a body, call ``Exchange.reserve_memory``; ``hold_body`` already counts its result. Add a row

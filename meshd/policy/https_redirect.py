@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 from meshd.net.http.headers import ResponseHead
 from meshd.policy.authz.aliases import current_route
+from meshd.policy.authz.index import find_first
 from meshd.policy.authz.rules import compile_rules
 from meshd.policy.rewrites import REDIRECT_STATUSES, redirector
 from meshd.protocol.snapshot.filters import HttpsRedirect
@@ -49,11 +50,12 @@ class HttpsRedirector:
     decides_only = True
 
     def __init__(self, specification: HttpsRedirect) -> None:
-        self._rules = compile_rules(specification.policies, http=True, denies=True)
+        rules = compile_rules(specification.policies, http=True, denies=True)
+        self._find = find_first([rule.entry for rule in rules])
 
     def request(self, exchange: Exchange) -> Reply | None:
         reply = https_redirect(exchange)
-        return reply if reply is not None and any(rule.test(exchange) for rule in self._rules) else None
+        return reply if reply is not None and self._find(exchange) is not None else None
 
     def response(self, exchange: Exchange, response: ResponseHead) -> None:
         pass

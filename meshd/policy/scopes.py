@@ -15,6 +15,7 @@ import attrs
 from meshd.net.http.headers import ResponseHead
 from meshd.policy.authz.attributes import Subject
 from meshd.policy.authz.filter import ConnectionSubject
+from meshd.policy.authz.index import find_candidates
 from meshd.policy.authz.rules import compile_scope
 from meshd.protocol.snapshot.filters import Scoped
 from meshd.protocol.snapshot.matches import Recorder, Step
@@ -38,6 +39,8 @@ class _Scope:
         self.specification = specification
         self._rule = compile_scope(specification.rule, "", 0)
         self.selects = self._rule.test
+        self.scope_keys = self._rule.keys
+        """With these, an index skips the filter for other sites, also in ``proxy/http/chain.py``."""
         self.item = item
         self.original: _Scope | None = None
         """For a result of ``repeated_scopes``: the same filter at its usual position."""
@@ -104,9 +107,12 @@ class _ScopedChecks:
 
     def __init__(self, scopes: Sequence[Any]) -> None:
         self.scopes: Sequence[_Scope] = scopes
+        self._candidates = find_candidates([scope.scope_keys for scope in scopes])
 
     async def __call__(self, exchange: Exchange, next: Next) -> Response | Reply:
-        for scope in self.scopes:
+        # A check changes neither the host nor the path, so one lookup is enough.
+        for position in self._candidates(exchange):
+            scope = self.scopes[position]
             reply: Reply | None = await scope.item.check(exchange) if scope.enter(exchange) else None
             if reply is not None:
                 return reply

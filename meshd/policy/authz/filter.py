@@ -12,6 +12,7 @@ this field, so it denies more connections.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 import attrs
@@ -50,10 +51,10 @@ class _Rules:
         "_deny",
         "_find_allow",
         "_find_deny",
+        "_find_literal_allow",
         "_has_allow_policies",
         "_invalid",
         "_reasons",
-        "_spelled_allow",
         "_unmatchable",
         "dry_run",
     )
@@ -65,7 +66,7 @@ class _Rules:
         self._find_deny = find_first([rule.entry for rule in self._deny]) if self._deny else None
         self._find_allow = find_first([rule.entry for rule in self._allow])
         self._has_allow_policies = specification.allow is not None
-        self._spelled_allow = tuple(rule for rule in self._allow if rule.literal is not None)
+        self._find_literal_allow: Callable[[Subject], Rule | None] | None = None
         usable = {rule.policy for rule in self._allow}
         self._unmatchable = tuple(policy.name for policy in allow if policy.name not in usable)
         self._invalid = tuple(policy.name for policy in (*specification.deny, *allow) if policy.stands_in)
@@ -114,10 +115,18 @@ class _Rules:
 
     def spelling_note(self, rule: Rule | None, subject: Subject) -> str:
         """That of the DENY rule, or else of the first ALLOW rule that has one."""
-        if rule is not None and rule.policy in self._reasons:
+        if rule is None:
+            rule = self._literal_allow(subject)
+        elif rule.policy in self._reasons:
             return ""
-        notes = (each.spelling_note(subject) for each in (self._spelled_allow if rule is None else (rule,)))
-        return next(filter(None, notes), "")
+        return "" if rule is None else rule.spelling_note(subject)
+
+    def _literal_allow(self, subject: Subject) -> Rule | None:
+        """The first ALLOW rule that matches if it compares paths literally. The first denial compiles these forms."""
+        if self._find_literal_allow is None:
+            forms = [(rule, rule.literal()) for rule in self._allow if rule.literal is not None]
+            self._find_literal_allow = find_first([(rule, literal.test, literal.keys) for rule, literal in forms])
+        return self._find_literal_allow(subject)
 
     def reason(self, rule: Rule | None, subject: Subject, spelling_note: str = "") -> str:
         """One sentence with the policy, the rule and the field."""

@@ -1,11 +1,13 @@
-"""An index that finds the first matching rule without a test of every rule. Pure.
+"""An index that finds the matching rules without a test of every rule. Pure.
 
-A rule with a few exact values (a path, a principal, a port) can match only a request with one of them. Therefore the
+A rule with a few values (a host, a path, a principal, a port) can match only a request with one of them. Therefore the
 rules are sorted by the value that distinguishes them best, and only the rules for the request's value are tested.
+Every filter that has a rule for each site uses it; ``tests/robustness/test_many_sites.py`` counts their work.
 """
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from typing import Any, Final, TypeVar
 
@@ -13,16 +15,22 @@ MAX_LINEAR_SCAN: Final = 8
 """Up to this number, conditions are tested one by one, because a lookup takes as long."""
 
 Key = Callable[[Any], Hashable]
-"""Reads the value of a subject by which entries are found; None if any entry could match."""
+"""Reads the value of a subject by which entries are found: a frozenset if it has several, None if any entry could match."""
 Keys = Mapping[Key, frozenset[Hashable]]
 """The values that a condition needs: for each key, the subject must have one of them."""
 NO_KEYS: Final[Keys] = {}
 
 T = TypeVar("T")
 
-
 Entry = tuple[T, Callable[[Any], object], Keys]
 """An item, its test, and its keys. The keys may need less than the test, but never more."""
+Candidates = Callable[[Any], Sequence[int]]
+"""Returns the positions of the conditions that a subject may satisfy, in ascending order."""
+
+
+def always(_subject: Any) -> bool:
+    """The test of an entry without conditions."""
+    return True
 
 
 def common_required_values(alternatives: Iterable[Keys]) -> Keys:
@@ -32,37 +40,20 @@ def common_required_values(alternatives: Iterable[Keys]) -> Keys:
     return {key: frozenset[Hashable]().union(first[key], *(each[key] for each in rest)) for key in shared}
 
 
+def key_of_several(key: Key, subjects: Iterable[Any]) -> Hashable:
+    """The result of a key that finds the entries of all these subjects."""
+    values: set[Hashable] = set()
+    for subject in subjects:
+        value = key(subject)
+        if value is None:
+            return None
+        values.update(value if isinstance(value, frozenset) else (value,))
+    return frozenset(values)
+
+
 def find_first(entries: Sequence[Entry[T]]) -> Callable[[Any], T | None]:
     """A function that returns the item of the first entry that matches a subject; None if none does."""
-    if len(entries) <= MAX_LINEAR_SCAN:
-        return _linear_search(entries)
-    tables, unindexed = _build_tables(entries)
-    if not tables:
-        return _linear_search(entries)
-    all_entries = [(position, item, test) for position, (item, test, _) in enumerate(entries)]
-
-    def search(subject: Any) -> T | None:
-        first_position, found = len(entries), None
-        for key, table in tables:
-            value = key(subject)
-            for position, item, test in table.get(value, ()) if value is not None else all_entries:
-                if position >= first_position:
-                    break
-                if test(subject):
-                    first_position, found = position, item
-                    break
-        for position, item, test in unindexed:
-            if position >= first_position:
-                break
-            if test(subject):
-                return item
-        return found
-
-    return search
-
-
-def _linear_search(entries: Iterable[Entry[T]]) -> Callable[[Any], T | None]:
-    pairs = tuple((test, item) for item, test, _ in entries)
+    pairs = [(test, item) for item, test, _ in entries]
 
     def scan(subject: Any) -> T | None:
         for test, item in pairs:
@@ -70,28 +61,68 @@ def _linear_search(entries: Iterable[Entry[T]]) -> Callable[[Any], T | None]:
                 return item
         return None
 
-    return scan
+    if len(entries) <= MAX_LINEAR_SCAN:
+        return scan
+    candidates = find_candidates([keys for _, _, keys in entries])
+
+    def search(subject: Any) -> T | None:
+        for position in candidates(subject):
+            test, item = pairs[position]
+            if test(subject):
+                return item
+        return None
+
+    return search
 
 
-IndexedEntry = tuple[int, T, Callable[[Any], object]]
-"""An entry without its keys, with its index."""
-Table = Mapping[Hashable, list[IndexedEntry[T]]]
+def find_all(entries: Sequence[Entry[T]]) -> Callable[[Any], list[T]]:
+    """A function that returns the items of all entries that match a subject, in their order."""
+    items = [item for item, _, _ in entries]
+    tests = [test for _, test, _ in entries]
+    candidates = find_candidates([keys for _, _, keys in entries])
+    return lambda subject: [items[position] for position in candidates(subject) if tests[position](subject)]
 
 
-def _build_tables(entries: Sequence[Entry[T]]) -> tuple[tuple[tuple[Key, Table[T]], ...], list[IndexedEntry[T]]]:
-    """The entries by the key that has most different values, and the entries without keys."""
+def find_candidates(conditions: Sequence[Keys]) -> Candidates:
+    """Create the index of some conditions."""
+    everything = list(range(len(conditions)))
+    if len(conditions) <= MAX_LINEAR_SCAN:
+        return lambda _subject: everything
+    tables = _build_tables(conditions)
+    unindexed = [position for position, keys in enumerate(conditions) if not keys]
+
+    def candidates(subject: Any) -> Sequence[int]:
+        found = unindexed
+        for key, table in tables:
+            value = key(subject)
+            if value is None:
+                return everything
+            for each in value if isinstance(value, frozenset) else (value,):
+                positions = table.get(each)
+                if positions is not None:
+                    found = sorted({*found, *positions}) if found else positions
+        return found
+
+    return candidates
+
+
+def next_candidate(positions: Sequence[int], start: int) -> int | None:
+    """The first of these positions from ``start`` on."""
+    index = bisect_left(positions, start)
+    return positions[index] if index < len(positions) else None
+
+
+def _build_tables(conditions: Sequence[Keys]) -> list[tuple[Key, dict[Hashable, list[int]]]]:
+    """The positions by their values. Each condition is listed under the key that has most different values."""
     values: dict[Key, set[Hashable]] = {}
-    for _, _, keys in entries:
+    for keys in conditions:
         for key, expected in keys.items():
             values.setdefault(key, set()).update(expected)
-    tables: dict[Key, dict[Hashable, list[IndexedEntry[T]]]] = {}
-    unindexed: list[IndexedEntry[T]] = []
-    for position, (item, test, keys) in enumerate(entries):
-        if not keys:
-            unindexed.append((position, item, test))
-            continue
-        best = max(keys, key=lambda each: len(values[each]))
-        table = tables.setdefault(best, {})
-        for value in keys[best]:
-            table.setdefault(value, []).append((position, item, test))
-    return tuple(tables.items()), unindexed
+    tables: dict[Key, dict[Hashable, list[int]]] = {}
+    for position, keys in enumerate(conditions):
+        if keys:
+            best = max(keys, key=lambda each: len(values[each]))
+            table = tables.setdefault(best, {})
+            for value in keys[best]:
+                table.setdefault(value, []).append(position)
+    return list(tables.items())

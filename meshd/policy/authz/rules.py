@@ -28,7 +28,18 @@ from meshd.net.http.headers import UNDERSCORED, NameGroups, RequestHead
 from meshd.policy.authz import attributes
 from meshd.policy.authz.aliases import all_aliases, header_policy_aliases, path_aliases
 from meshd.policy.authz.attributes import Subject, accounts_of, compile_accounts
-from meshd.policy.authz.index import MAX_LINEAR_SCAN, NO_KEYS, Entry, Key, Keys, common_required_values, find_first
+from meshd.policy.authz.hosts import host_keys
+from meshd.policy.authz.index import (
+    MAX_LINEAR_SCAN,
+    NO_KEYS,
+    Entry,
+    Key,
+    Keys,
+    always,
+    common_required_values,
+    find_first,
+    key_of_several,
+)
 from meshd.policy.cidr import compile_blocks
 from meshd.protocol.snapshot.filters import AuthorizationPolicy, AuthorizationRule, Condition, Operation, Source
 from meshd.protocol.snapshot.matches import MatchKind, StringMatch
@@ -160,7 +171,8 @@ def _scope_fields(operation: Operation) -> Iterable[Field]:
     yield from _ports("destination port", operation.ports, operation.not_ports)
     if operation.hosts:
         hosts = tuple([host_pattern(each) for each in operation.hosts])
-        yield from _strings("host", _canonical_host, hosts, ())
+        test = _text_test(_canonical_host, compile_any(hosts))
+        yield Field("host", _format_values(hosts, _describe), test, _canonical_host, host_keys(hosts))
     if operation.not_hosts:
         # Routing knows fewer spellings than servers do, so the others may lead to another host.
         yield from _hosts((), tuple([each for each in operation.not_hosts if names_port(each)]), denies=True)
@@ -192,14 +204,19 @@ def _widened(field: Field, matches_url: Test, aliases: Aliases) -> Field:
     def test(subject: Subject) -> object:
         return matches(subject) or ((others := aliases(subject)) and any(map(matches_url, others)))
 
-    keys = {_key_without_aliases(key, aliases): values for key, values in field.keys.items()}
+    keys = {_key_with_aliases(key, aliases): values for key, values in field.keys.items()}
     return Field(field.name, field.expected, test, field.read, keys)
 
 
 @cache
-def _key_without_aliases(key: Key, aliases: Aliases) -> Key:
-    """Any rule can match a request with aliases. An index needs the same function for all its rules."""
-    return lambda subject: None if aliases(subject) else key(subject)
+def _key_with_aliases(key: Key, aliases: Aliases) -> Key:
+    """It is cached, because an index needs the same function for all its rules."""
+
+    def read(subject: Subject) -> Hashable:
+        others = aliases(subject)
+        return key_of_several(key, (subject, *others)) if others else key(subject)
+
+    return read
 
 
 def _for_each_alias(field: Field, aliases: Aliases) -> Field:
@@ -368,14 +385,8 @@ def _hosts(values: tuple[StringMatch, ...], not_values: tuple[StringMatch, ...],
         return lambda subject: (value := attributes.host(subject).lower()) and (holds(value) or holds(host_of(value)))
 
     if values:
-        exact = all(match.kind is MatchKind.EXACT for match in values)
-        keys: Keys = (
-            {attributes.host_without_port: frozenset(host_of(match.value.encode()) for match in values)}
-            if exact
-            else {}
-        )
         test = compile_test(values, all_forms=denies)
-        yield Field("host", _format_values(values, describe), test, attributes.host, keys)
+        yield Field("host", _format_values(values, describe), test, attributes.host, host_keys(values))
     if not_values:
         test = _negate(compile_test(not_values, all_forms=not denies))
         yield Field("host", f"not {_format_values(not_values, describe)}", test, attributes.host)
@@ -617,12 +628,17 @@ class Rule:
         )
 
     @property
-    def entry(self) -> Entry[Rule]:
-        """The entry of this rule in a search."""
+    def keys(self) -> Keys:
+        """The values that a matching request must have."""
         keys: dict[Key, frozenset[Hashable]] = {}
         for part in self.alternatives:
             keys.update(common_required_values(map(_keys, part)))
-        return self, self.test, keys
+        return keys
+
+    @property
+    def entry(self) -> Entry[Rule]:
+        """The entry of this rule in a search."""
+        return self, self.test, self.keys
 
     def explain_mismatch(self, subject: Subject) -> str:
         """The first field that failed, from the first part without a matching alternative; "" if the rule matches."""
@@ -745,7 +761,7 @@ def is_http_key(key: str) -> bool:
 def _all(tests: list[Test]) -> Test:
     match tests:
         case []:
-            return lambda _subject: True
+            return always
         case [only]:
             return only
         case [first, second]:

@@ -27,6 +27,16 @@ from meshd.caches import put_or_reset
 from meshd.errors import ConfigError
 from meshd.net.http.headers import Headers, NameGroups, RequestHead, ResponseHead
 from meshd.net.http.paths import normalizer
+from meshd.policy.authz.hosts import host_keys
+from meshd.policy.authz.index import (
+    MAX_LINEAR_SCAN,
+    NO_KEYS,
+    Candidates,
+    Keys,
+    common_required_values,
+    find_candidates,
+    next_candidate,
+)
 from meshd.policy.headers.edits import (
     FRAMING,
     RequestEdit,
@@ -406,14 +416,29 @@ class _Match:
         return cls(match, path, compile_conditions(match), _compile_target(rule, match))
 
 
+def _host_keys(match: RouteMatch) -> Keys:
+    return NO_KEYS if match.authority is None else host_keys((match.authority,))
+
+
 class _Rule:
     """One compiled rule."""
 
-    __slots__ = ("_edit", "_host", "_normalize", "_pages", "_redirect", "edit_response", "matches", "specification")
+    __slots__ = (
+        "_edit",
+        "_host",
+        "_normalize",
+        "_pages",
+        "_redirect",
+        "edit_response",
+        "keys",
+        "matches",
+        "specification",
+    )
 
     def __init__(self, specification: HeaderRule, normalize: Callable[[bytes], bytes]) -> None:
         self.specification = specification
         self.matches = tuple(_Match.of(specification, match) for match in specification.matches or (RouteMatch(),))
+        self.keys = common_required_values([_host_keys(each.match) for each in self.matches])
         self.edit_response = compile_response(specification.response)
         self._edit = _compile_request(specification.request)
         self._host = compile_host(specification.host) if specification.host else None
@@ -476,13 +501,16 @@ class _Rule:
 class HeaderRules:
     """The head filter."""
 
-    __slots__ = ("_reroutes", "_rules", "_steps", "decides_only")
+    __slots__ = ("_candidates", "_reroutes", "_rules", "_steps", "decides_only")
 
     def __init__(self, specification: HeaderPolicies) -> None:
         """Raises ConfigError if a rule is invalid."""
         normalize = normalizer(specification.path_normalization)
         self._rules = tuple(_compile_rule(rule, normalize) for rule in specification.rules)
-        self._steps = tuple(_steps(self._rules))
+        has_many_sites = sum(bool(rule.keys) for rule in self._rules) > MAX_LINEAR_SCAN
+        self._steps = tuple(_steps(self._rules, has_many_sites=has_many_sites))
+        keys = [NO_KEYS if isinstance(step, Batch) else step.keys for step in self._steps]
+        self._candidates = find_candidates(keys) if has_many_sites else None
         self._reroutes = specification.reroute
         self.decides_only = all(rule.edit_response is None for rule in self._rules)
         """``response`` does nothing, so the filter chain does not need to call it (``proxy/compiler.py``)."""
@@ -491,7 +519,7 @@ class HeaderRules:
         edits = ResponseEdits()
         exchange.set_state(edits)
         changed = False
-        for step in self._steps:
+        for step in self._steps if self._candidates is None else self._steps_of_site(self._candidates, exchange):
             if isinstance(step, Batch):
                 edit, edit_response = step.edits_for(exchange.request)
                 if edit is not None:
@@ -512,6 +540,13 @@ class HeaderRules:
         if changed and self._reroutes:
             exchange.reroute = True
         return None
+
+    def _steps_of_site(self, candidates: Candidates, exchange: Exchange) -> Iterator[Batch | _Rule]:
+        """Each step can rewrite the host, and so select other later steps."""
+        position = next_candidate(candidates(exchange), 0)
+        while position is not None:
+            yield self._steps[position]
+            position = next_candidate(candidates(exchange), position + 1)
 
     def response(self, exchange: Exchange, response: ResponseHead) -> None:
         for edit in exchange.get_state(ResponseEdits) or ():
@@ -551,16 +586,20 @@ class HeaderRules:
         return None
 
 
-def _steps(rules: Iterable[_Rule]) -> Iterator[Batch | _Rule]:
-    """Combine rules that change only headers into as few batches as possible; the others remain single."""
+def _steps(rules: Iterable[_Rule], *, has_many_sites: bool) -> Iterator[Batch | _Rule]:
+    """Combine rules that change only headers into as few batches as possible; the others remain single.
+
+    With ``has_many_sites``, so do the rules for hosts, because a batch would test each host.
+    """
     batch: list[HeaderRule] = []
     request: set[str] = set()
     response: set[str] = set()
     for rule in rules:
-        if batch and not (rule.edits_only_headers and is_independent_rule(rule.specification, request, response)):
+        is_batched = rule.edits_only_headers and not (has_many_sites and rule.keys)
+        if batch and not (is_batched and is_independent_rule(rule.specification, request, response)):
             yield Batch(batch)
             batch, request, response = [], set(), set()
-        if rule.edits_only_headers:
+        if is_batched:
             batch.append(rule.specification)
             request.update(_written_headers(rule.specification.request))
             response.update(_written_headers(rule.specification.response))

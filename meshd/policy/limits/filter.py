@@ -13,6 +13,7 @@ from typing import Final
 from meshd.errors import ResponseFlag
 from meshd.net.http.headers import ResponseHead
 from meshd.policy.context import FilterContext
+from meshd.policy.limits.index import compile_limit_selector
 from meshd.policy.limits.metrics import (
     dry_run_requests_counter,
     local_limit_counters,
@@ -117,14 +118,17 @@ class DryRunLimits:
         by_policy: dict[str, list[CompiledLimit]] = {}
         for compiled in compiled_limits:
             by_policy.setdefault(policy_name(compiled.limit.resource), []).append(compiled)
-        self._by_policy = tuple((name, Limits(limits)) for name, limits in by_policy.items())
+        self._by_policy = {name: Limits(limits) for name, limits in by_policy.items()}
+        self._select = compile_limit_selector(
+            (name, each.limit.only, each.rule) for name, limits in by_policy.items() for each in limits
+        )
         self._counted = dry_run_requests_counter(registry)
 
     def evaluate(self, exchange: Exchange) -> bool:
         """Count and log a request that no active limit refuses. Returns whether one in dry run would refuse it."""
         refusing = []
-        for name, limits in self._by_policy:
-            reached = limits.admit(exchange) is not None
+        for name in dict.fromkeys(self._select(exchange)):
+            reached = self._by_policy[name].admit(exchange) is not None
             self._counted.labels(name, "denied" if reached else "allowed").inc()
             if reached:
                 refusing.append(name)

@@ -6,7 +6,7 @@ A limit uses only the interface ``LimitCounter``; ``counter_for`` chooses the im
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from hashlib import blake2b
 from typing import Final, Protocol
 
@@ -14,6 +14,7 @@ from meshd.policy.authz.rules import Rule, compile_scope
 from meshd.policy.context import FilterContext
 from meshd.policy.limits.attributes import Reader, reader_of
 from meshd.policy.limits.buckets import Buckets
+from meshd.policy.limits.index import compile_limit_selector
 from meshd.policy.limits.metrics import eviction_counter
 from meshd.protocol.snapshot.filters import AuthorizationRule, RateLimit
 from meshd.protocol.snapshot.matches import Recorder, Step
@@ -153,21 +154,16 @@ def _bounded_key_reader(readers: tuple[Reader, ...]) -> Reader:
 class Limits:
     """Limits that apply together: a request that one of them refuses does not count for the others."""
 
-    __slots__ = ("_always", "_choose", "compiled_limits")
+    __slots__ = ("_always", "_choose", "_select")
 
     def __init__(self, compiled_limits: Iterable[CompiledLimit]) -> None:
-        self.compiled_limits = tuple(compiled_limits)
-        self._always = _group_by_key(each for each in self.compiled_limits if each.rule is None)
-        self._choose: Callable[[Exchange], list[KeyAndCounters]] | None = None
-        conditional: list[tuple[KeyAndCounters, AuthorizationRule, Rule]] = [
-            ((each.key, (each.counter,)), each.limit.only, each.rule)
-            for each in self.compiled_limits
-            if each.limit.only is not None and each.rule is not None
+        limits = tuple(compiled_limits)
+        self._select = compile_limit_selector((each, each.limit.only, each.rule) for each in limits)
+        self._always = _group_by_key(each for each in limits if each.rule is None)
+        conditional: list[tuple[KeyAndCounters, AuthorizationRule | None, Rule]] = [
+            ((each.key, (each.counter,)), each.limit.only, each.rule) for each in limits if each.rule is not None
         ]
-        if conditional:
-            from meshd.policy.limits.index import compile_limit_selector
-
-            self._choose = compile_limit_selector(conditional)
+        self._choose = compile_limit_selector(conditional) if conditional else None
 
     def admit(self, exchange: Exchange) -> tuple[CompiledLimit, float] | None:
         """Count a request.
@@ -189,11 +185,7 @@ class Limits:
 
     def matching(self, exchange: Exchange) -> list[tuple[CompiledLimit, float]]:
         """The limits that apply to a request, each with its remaining number."""
-        return [
-            (compiled, compiled.counter.left(compiled.key(exchange), exchange))
-            for compiled in self.compiled_limits
-            if compiled.rule is None or compiled.rule.test(exchange)
-        ]
+        return [(each, each.counter.left(each.key(exchange), exchange)) for each in self._select(exchange)]
 
 
 def _group_by_key(compiled_limits: Iterable[CompiledLimit]) -> tuple[KeyAndCounters, ...]:

@@ -18,6 +18,7 @@ from meshd.errors import ResponseFlag
 from meshd.net.grpc.messages import declare, decode, to_json
 from meshd.net.grpc.wire import CallFailed
 from meshd.net.http.headers import Headers
+from meshd.policy.authz.index import NO_KEYS, common_required_values
 from meshd.policy.authz.rules import Rule, compile_scope
 from meshd.policy.context import FilterContext, filter_step
 from meshd.policy.ext_authz.result import AuthorizerHeaderEdit, HeaderAppendMode, edit_headers
@@ -25,6 +26,7 @@ from meshd.policy.grpc import grpc_request, response_message
 from meshd.policy.limits.actions import Entries
 from meshd.policy.limits.attributes import Reader, reader_of
 from meshd.policy.limits.filter import NO_RETRY_HEADER, RESOURCE_EXHAUSTED
+from meshd.policy.limits.index import compile_limit_selector
 from meshd.policy.limits.metrics import dry_run_requests_counter, policy_name, rate_limited_requests_counter
 from meshd.policy.limits.rules import dry_run_log_metadata
 from meshd.protocol.snapshot.filters import RateLimitDescriptor, RateLimitService
@@ -177,7 +179,17 @@ class ServiceLimiter:
         ConfigError: a descriptor uses an attribute that requests do not have.
     """
 
-    __slots__ = ("_counters", "_descriptors", "_dry_run", "_mark_refusals", "_name", "_refused", "_specification")
+    __slots__ = (
+        "_counters",
+        "_descriptors",
+        "_dry_run",
+        "_mark_refusals",
+        "_name",
+        "_refused",
+        "_select",
+        "_specification",
+        "scope_keys",
+    )
 
     def __init__(self, specification: RateLimitService, context: FilterContext, *, mark_refusals: bool = True) -> None:
         self._specification = specification
@@ -186,6 +198,11 @@ class ServiceLimiter:
         self._descriptors = tuple(
             Descriptor.of(each, specification.resource, index) for index, each in enumerate(specification.descriptors)
         )
+        pairs = zip(self._descriptors, specification.descriptors, strict=True)
+        self._select = compile_limit_selector((each, original.only, each.rule) for each, original in pairs)
+        keys = [NO_KEYS if each.rule is None else each.rule.keys for each in self._descriptors]
+        self.scope_keys = common_required_values(keys) if keys else NO_KEYS
+        """As in ``policy/scopes.py``: the filter does nothing for a request without a descriptor."""
         self._refused = rate_limited_requests_counter(context.registry)
         self._dry_run = dry_run_requests_counter(context.registry) if specification.dry_run else None
         self._counters = {
@@ -239,8 +256,7 @@ class ServiceLimiter:
     def _descriptors_for(self, exchange: Exchange) -> list[Entries]:
         if exchange.connection.destination_port in self._specification.own_ports:
             return []
-        matching = (each for each in self._descriptors if each.rule is None or each.rule.test(exchange))
-        return [entries for each in matching if (entries := each.read(exchange))]
+        return [entries for each in self._select(exchange) if (entries := each.read(exchange))]
 
     def _apply(self, exchange: Exchange, verdict: Verdict) -> Reply | None:
         """Count the decision, and refuse the request if necessary."""

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from meshd.grouping import grouped
 from meshd.policy.authz.aliases import current_route
 from meshd.policy.authz.attributes import path
+from meshd.policy.authz.index import find_all
 from meshd.policy.authz.rules import compile_scope
 from meshd.policy.context import HEADER_REMOVED, FilterContext, filter_step
 from meshd.policy.passwords.filter import Checked, PasswordFilter
@@ -60,17 +61,15 @@ class CredentialRemover:
 
     def __init__(self, specification: CredentialRemoval, context: FilterContext) -> None:
         self._log_default = context.log_default
-        self._sites = [
-            (compile_scope(rule, "", 0).test, PasswordFilter(password, context))
-            for rule, password in specification.sites
-        ]
+        sites = [(compile_scope(rule, "", 0), password) for rule, password in specification.sites]
+        self._passwords_of = find_all([(PasswordFilter(each, context), site.test, site.keys) for site, each in sites])
 
     async def __call__(self, exchange: Exchange, next: Next) -> Response | Reply:
         credentials = credentials_of(exchange) if b"authorization" in exchange.request.headers else None
         checked = exchange.get_state(Checked)
         if credentials is not None and not (checked and checked.forwards_header):
-            for is_site, password in self._sites:
-                if is_site(exchange) and await password.may_have_user(credentials.user):
+            for password in self._passwords_of(exchange):
+                if await password.may_have_user(credentials.user):
                     remove_credentials(exchange, credentials)
                     reason = (
                         f"no path of the site gets the credentials of the users of {password.resource}: "

@@ -427,18 +427,23 @@ def compile_string(match: StringMatch) -> Predicate:
 
 
 def compile_any(matches: Iterable[StringMatch]) -> Predicate:
-    """A predicate that is true if one of the conditions matches. All exact values need only one lookup.
+    """A predicate that is true if one of the conditions matches. Exact values need one lookup, and prefixes and suffixes one for each length.
 
     Raises:
         ConfigError: a regular expression is not valid RE2.
     """
     exact: set[bytes] = set()
+    affixes: dict[tuple[MatchKind, int], set[bytes]] = {}
     others: list[Predicate] = []
     for match in matches:
+        value = match.value.encode()
         if match.kind is MatchKind.EXACT and not match.ignore_case:
-            exact.add(match.value.encode())
+            exact.add(value)
+        elif match.kind in (MatchKind.PREFIX, MatchKind.SUFFIX) and value and not (match.ignore_case or match.decoded):
+            affixes.setdefault((match.kind, len(value)), set()).add(value)
         else:
             others.append(compile_string(match))
+    others += [_compile_affixes(kind, size, values) for (kind, size), values in affixes.items()]
     if not others:
         if len(exact) == 1:
             return next(iter(exact)).__eq__
@@ -457,6 +462,12 @@ def compile_any(matches: Iterable[StringMatch]) -> Predicate:
         return False
 
     return one_holds
+
+
+def _compile_affixes(kind: MatchKind, size: int, values: set[bytes]) -> Predicate:
+    if kind is MatchKind.PREFIX:
+        return lambda value: value[:size] in values
+    return lambda value: value[-size:] in values
 
 
 def compile_values(holds: Predicate) -> Callable[[list[bytes]], object]:

@@ -11,11 +11,14 @@ none. A filter with a method ``may_wait(exchange)`` gets a scope only for the re
 from __future__ import annotations
 
 from collections.abc import Awaitable, Sequence
-from typing import cast
+from functools import partial
+from itertools import groupby
+from typing import Any, cast
 
 import attrs
 import trio
 
+from meshd.policy.authz.index import MAX_LINEAR_SCAN, find_candidates, next_candidate
 from meshd.proxy.http.replies import local_response
 from meshd.proxy.http.request import ProxyExchange
 from meshd.request.exchange import (
@@ -33,16 +36,42 @@ from meshd.request.exchange import (
 def compile_chain(filters: Sequence[NamedFilter], last: Next, following: Sequence[NamedFilter] = ()) -> Next:
     """One function that runs ``filters`` in order around ``last``. ``following`` are the filters in ``last``."""
     chain = last
+    for are_scoped, group in groupby(_reversed_filters(filters, following), _is_scoped):
+        backwards = list(group)
+        if are_scoped and len(backwards) > MAX_LINEAR_SCAN:
+            chain = _with_indexed_filters(backwards[::-1], chain)
+        else:
+            chain = _with_filters(backwards, chain)
+    waits = any(is_async_filter(each.item) and not hasattr(each.item, "may_wait") for each in filters)
+    return _with_cancel_scope(chain) if waits else chain
+
+
+def _is_scoped(named: NamedFilter) -> bool:
+    return hasattr(named.item, "scope_keys")
+
+
+def _with_filters(backwards: Sequence[NamedFilter], after: Next) -> Next:
+    chain = after
     heads: list[NamedFilter] = []
-    for each in _reversed_filters(filters, following):
+    for each in backwards:
         if is_async_filter(each.item):
             chain = _with_waiting_filter(each, _with_head_filters(heads, chain))
             heads = []
         else:
             heads.insert(0, each)
-    chain = _with_head_filters(heads, chain)
-    waits = any(is_async_filter(each.item) and not hasattr(each.item, "may_wait") for each in filters)
-    return _with_cancel_scope(chain) if waits else chain
+    return _with_head_filters(heads, chain)
+
+
+def _with_indexed_filters(filters: Sequence[NamedFilter], after: Next) -> Next:
+    """Skip the filters of other sites. Each filter can rewrite the request, so the search is repeated after it."""
+    candidates = find_candidates([cast("Any", each.item).scope_keys for each in filters])
+
+    def enter(start: int, exchange: Exchange) -> Awaitable[Response]:
+        position = next_candidate(candidates(exchange), start)
+        return after(exchange) if position is None else steps[position](exchange)
+
+    steps = [_with_filters((each,), partial(enter, position + 1)) for position, each in enumerate(filters)]
+    return partial(enter, 0)
 
 
 def _reversed_filters(filters: Sequence[NamedFilter], following: Sequence[NamedFilter]) -> list[NamedFilter]:
