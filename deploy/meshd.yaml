@@ -101,6 +101,9 @@ rules:
 - apiGroups: [""]
   resources: [events]  # why a pod does not start
   verbs: [list]
+- apiGroups: [apps]
+  resources: [deployments, replicasets, statefulsets, daemonsets]  # pods that cannot be created
+  verbs: [list, watch]
 - apiGroups: [discovery.k8s.io]
   resources: [endpointslices]
   verbs: [list, watch]

@@ -98,7 +98,7 @@ OPTIONAL = {
     "EnvoyFilter": """analysis.analyzers.istio.envoy_filters analysis.protections.patches config.compiler.patches
         config.model.patches config.model.unsupported.envoy_filters config.model.unsupported.envoy_values policy.lua
         proxy.http.envoy_filters""",
-    "Kubernetes": """capture.node control.instances.kubernetes control.kubernetes control.peers.kubernetes
+    "Kubernetes": """capture.node control.instances.kubernetes control.instances.missing control.kubernetes control.peers.kubernetes
         control.replicas.kubernetes control.sources.kubernetes control.store.kubernetes""",
     "tunnels": """config.compiler.intercepts config.compiler.tunnels config.model.discovery.tunnels config.model.intercepts
         control.intercepts control.sources.sidecars.tunnels proxy.http.intercepts proxy.tunnels telemetry.tunnels""",

@@ -14,8 +14,6 @@ import attrs
 from meshd.analysis.analyzers.istio.annotations import INJECT
 from meshd.analysis.analyzers.istio.injection import (
     IGNORED_NAMESPACES,
-    INJECTION_LABEL,
-    REVISION,
     has_ambient_label,
 )
 from meshd.analysis.explain.decision import ConnectionSecurity, Decision, DecisionStep, RouteTaken
@@ -25,7 +23,6 @@ from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.policies.authn import EffectiveMtlsMode, effective_mtls_mode, peer_authentications_for
 from meshd.config.compiler.snapshot import compile_for_host, compile_snapshot, outbound_host_names
 from meshd.config.compiler.view import ProxyView
-from meshd.config.kinds.fields import Map
 from meshd.config.kinds.networking.destination_rule import DestinationRule, Subset
 from meshd.config.kinds.networking.entries import WorkloadEntry
 from meshd.config.kinds.registry import GATEWAY_API
@@ -33,6 +30,7 @@ from meshd.config.model.discovery.kubernetes import KnownWorkload, WorkloadInven
 from meshd.config.model.discovery.services import Service, Source
 from meshd.config.model.discovery.workloads import TLS_MODE, selects
 from meshd.config.model.gateway_api import infrastructure
+from meshd.config.model.injection import unselected_reason
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import GATEWAY, ProxyAttributes
 from meshd.config.model.resource import NamedResource
@@ -40,7 +38,6 @@ from meshd.config.yaml.document import Document, Origin, Path
 from meshd.grouping import grouped
 from meshd.incremental.lists import find_by_name
 from meshd.incremental.persistent import difference
-from meshd.protocol.messages.ambient import AMBIENT, DATAPLANE_MODE
 from meshd.protocol.messages.reports import Ejections
 from meshd.protocol.snapshot.cluster import Cluster
 from meshd.protocol.snapshot.listener import DownstreamTls
@@ -474,18 +471,4 @@ def no_sidecar_reason(config: MeshConfiguration, workload: KnownWorkload) -> str
         return "its pod runs without one"
     if workload.spec.get("hostNetwork") is True or workload.namespace in IGNORED_NAMESPACES:
         return "pods with hostNetwork and those of Kubernetes itself get none"
-    return "" if is_ambient else _not_injected_reason(workload, namespace)
-
-
-def _not_injected_reason(workload: KnownWorkload, namespace: Document | None) -> str:
-    """The rules of the selectors of the injection webhooks."""
-    labels = namespace.labels if namespace is not None else Map[str, str]()
-    if (injection := labels.get(INJECTION_LABEL)) is not None:
-        return "" if injection == "enabled" else f"its namespace has {INJECTION_LABEL}={injection}"
-    if REVISION in labels or REVISION in workload.labels or workload.labels.get(INJECT) == "true":
-        return ""
-    if has_ambient_label(workload.labels, namespace):
-        return "it relies on ambient mode, and the mesh does not have the setting ambientOnSidecars"
-    if labels.get(DATAPLANE_MODE) == AMBIENT:
-        return f"it has {DATAPLANE_MODE}: none"
-    return "" if namespace is None else f"its namespace does not have the label {INJECTION_LABEL}=enabled"
+    return "" if is_ambient else unselected_reason(workload.labels, None if namespace is None else namespace.labels)

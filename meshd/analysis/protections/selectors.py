@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 import attrs
 
 from meshd.analysis.analyzers.istio.annotations import INJECT
-from meshd.analysis.analyzers.istio.injection import INJECTION_LABEL, has_ambient_label
+from meshd.analysis.analyzers.istio.injection import has_ambient_label
 from meshd.analysis.analyzers.meshd.protections import PROTECTS_NO_WORKLOAD
 from meshd.analysis.analyzers.typos import misspelt_label
 from meshd.analysis.explain.config import no_sidecar_reason
@@ -28,6 +28,7 @@ from meshd.config.kinds.registry import GATEWAY_API
 from meshd.config.model.discovery.kubernetes import KnownWorkload, labels_text
 from meshd.config.model.gateway_api.annotations import GATEWAY_NAME
 from meshd.config.model.hosts import service_host
+from meshd.config.model.injection import INJECTION_LABEL
 from meshd.config.model.replacement import replaced_labels, selects_labels
 from meshd.config.model.resource import selector_labels, target_refs
 from meshd.config.model.unsupported.search import POLICIES

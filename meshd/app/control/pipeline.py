@@ -133,7 +133,7 @@ class ConfigPipeline:
         """``Nodes.changed`` when the merger last got the registrations. Each change replaces that event."""
         sources = self._open_sources(startup, (*state.registries, ProxySource(self._nodes)))
         self._merger, self.supervisor = sources.merger, sources.supervisor
-        self.remotes = open_remote_clusters(settings, deps, sources, startup.pod_events)
+        self.remotes = open_remote_clusters(settings, deps, sources, startup.cluster_details)
         self.store_copy = Copy(
             lambda: self._published_version, self._catch_up, self._store_problem, deps.wall_clock, self.store.seen
         )

@@ -86,7 +86,7 @@ def open_registry(startup: Startup, state: OpenState, ca: Ca, ports: Ports) -> P
         containers=containers,
         mesh=lambda: publisher.mesh,
         gone=services.gone_hosts,
-        pod_events=startup.pod_events.of,
+        clusters=startup.cluster_details,
         wall_clock=clock,
     )
     return ProxyRegistry(nodes, services, secrets, agents, graph, inventory, rotation, peers)

@@ -21,7 +21,7 @@ from meshd.certs.tls.clients import client_context
 from meshd.certs.tls.contexts import Credential
 from meshd.config.documents.source import Source
 from meshd.control.sources.consul import ConsulSource
-from meshd.control.sources.kubernetes.events import PodEvents
+from meshd.control.sources.kubernetes.details import ClusterDetails
 from meshd.control.sources.nomad import NomadSource
 from meshd.control.state.files import source_file
 from meshd.disk import bounded
@@ -53,13 +53,13 @@ NOMAD_VARIABLES: Final[Mapping[str, str]] = {
 
 
 def _create_source(
-    url: RegistryUrl, settings: ControlSettings, deps: ProcessDependencies, events: PodEvents | None
+    url: RegistryUrl, settings: ControlSettings, deps: ProcessDependencies, details: ClusterDetails | None
 ) -> Source | None:
     """Return None if another source already has these services."""
     if url.scheme == "kubernetes":
         from meshd.app.control.kubernetes.store import create_registry_source
 
-        return create_registry_source(url, settings, deps, events)
+        return create_registry_source(url, settings, deps, details)
     agent = _parse_agent(url)
     service, context = partial(read_service, agent), client_context(deps)
     # The address may come from the environment. Another address is another registry, which has lost nothing.
@@ -83,14 +83,14 @@ def parse(text: str) -> RegistryUrl:
 
 
 def create_sources(
-    settings: ControlSettings, deps: ProcessDependencies, events: PodEvents | None = None
+    settings: ControlSettings, deps: ProcessDependencies, details: ClusterDetails | None = None
 ) -> tuple[Source, ...]:
     """The sources of all registries of the settings, without duplicates.
 
     Raises:
         StartError: the description of one is not valid.
     """
-    sources = (_create_source(url, settings, deps, events) for url in dict.fromkeys(settings.registries))
+    sources = (_create_source(url, settings, deps, details) for url in dict.fromkeys(settings.registries))
     return tuple(source for source in sources if source is not None)
 
 

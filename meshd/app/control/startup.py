@@ -10,7 +10,7 @@ import attrs
 
 from meshd.app.control.settings import ControlSettings
 from meshd.app.process.runtime import ProcessDependencies, listen
-from meshd.control.sources.kubernetes.events import PodEvents
+from meshd.control.sources.kubernetes.details import ClusterDetails
 from meshd.errors import ConfigError, StartError
 from meshd.net.abc import Listener
 from meshd.net.address import Address
@@ -27,7 +27,7 @@ class Startup:
     deps: ProcessDependencies
     cleanup: ExitStack
     metrics: Registry = attrs.field(factory=Registry, init=False)
-    pod_events: PodEvents = attrs.field(factory=PodEvents, init=False)
+    cluster_details: ClusterDetails = attrs.field(factory=ClusterDetails, init=False)
     """The source of each cluster fills it."""
     epoch: str = attrs.field(factory=lambda: token_hex(8), init=False)
     """Differs after each start."""

@@ -78,8 +78,8 @@ async def open_state(startup: Startup, source: Source | None, extra_sources: Seq
     settings, deps, directory = startup.settings, startup.deps, startup.settings.state_directory
     with as_start_error():
         cluster = await _prepare_cluster_state(settings, deps)
-    store = open_store(source, settings, directory, deps, startup.pod_events)
-    sources = (*registries.create_sources(settings, deps, startup.pod_events), *extra_sources)
+    store = open_store(source, settings, directory, deps, startup.cluster_details)
+    sources = (*registries.create_sources(settings, deps, startup.cluster_details), *extra_sources)
     compiler = ContainedCompiler()
     access = _open_secret_access(settings, deps, compiler) if settings.secret_rbac else None
     publisher = Publisher(compiler.compile if access is None else access.compile, compiler.write)

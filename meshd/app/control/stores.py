@@ -32,7 +32,7 @@ from meshd.config.yaml.loader import Loader
 from meshd.config.yaml.namespaces import PREFIX, namespace_below
 from meshd.control.sources.files import FileSource, make_watcher
 from meshd.control.sources.kubernetes.conversion import mark_unknown_content
-from meshd.control.sources.kubernetes.events import PodEvents
+from meshd.control.sources.kubernetes.details import ClusterDetails
 from meshd.control.sources.last_valid import LastValidResourceStore
 from meshd.control.sources.previous_store import ETCD_PREFIX, UNNAMED_ETCD, PreviousStore, is_compared, previous_roots
 from meshd.control.sources.reader import FileReader
@@ -98,7 +98,7 @@ class OpenStore:
 
 
 def open_store(
-    source: Source | None, settings: ControlSettings, state: Path, deps: ProcessDependencies, events: PodEvents
+    source: Source | None, settings: ControlSettings, state: Path, deps: ProcessDependencies, details: ClusterDetails
 ) -> OpenStore:
     """The store of the settings, unless a source is given.
 
@@ -108,7 +108,7 @@ def open_store(
     if source is not None:
         return OpenStore(source, _versions(History(state / "history", source.name), deps))
     if is_kubernetes(settings.store):
-        return _open_cluster(settings, state, deps, events)
+        return _open_cluster(settings, state, deps, details)
     if is_etcd(settings.store):
         return _open_etcd(settings, state, deps)
     if (namespace := namespace_below(str(settings.store))) is not None:
@@ -192,12 +192,14 @@ def _open_etcd(settings: ControlSettings, state: Path, deps: ProcessDependencies
     )
 
 
-def _open_cluster(settings: ControlSettings, state: Path, deps: ProcessDependencies, events: PodEvents) -> OpenStore:
+def _open_cluster(
+    settings: ControlSettings, state: Path, deps: ProcessDependencies, details: ClusterDetails
+) -> OpenStore:
     history = History(state / "history", "kubernetes", migrate=mark_unknown_content)
     last_valid = LastValidResourceStore(state / "last-good")
     memory = RecordingMemory(last_valid, str, history.keep_texts)
     last_valid.name_store((CLUSTER_PREFIX,))
-    cluster = create_store_source(settings, history, memory, deps, events)
+    cluster = create_store_source(settings, history, memory, deps, details)
     history.authors = cluster.source.objects.authors
     loader = Loader(without_certificate=None, on_bug=report_resource_bug)
     return OpenStore(

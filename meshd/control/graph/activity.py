@@ -117,7 +117,8 @@ class ServiceActivity:
     def events(self, service: str) -> tuple[Event, ...]:
         """Return the events of a service within the last hour."""
         own = {instance.id: instance for instance in (*self.by_service().get(service, ()), *self.instances(service))}
-        events = (*self.mesh_events(service), *instance_events(tuple(own.values())))
+        created = [instance for instance in own.values() if not instance.is_missing]
+        events = (*self.mesh_events(service), *instance_events(created))
         now = self._wall_clock()
         return events_between(events, now - HOUR, now)
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from meshd.control.health.incidents.text import name_of
 from meshd.control.health.lines import SEVERITIES, first_details, predicate
-from meshd.control.instances.instance import Instance, State
+from meshd.control.instances.instance import Instance, State, instance_texts
 from meshd.grouping import grouped
 from meshd.protocol.messages.health import ERROR, OK, PROXIES, WARNING, Check, Line
 from meshd.text import first_names, format_count
@@ -40,6 +40,10 @@ def check_instances(inventory: Inventory, outages: Mapping[str, Outage], covered
     found = (_service_line(each, inventory.of(each), outages.get(each)) for each in sorted(services - {*covered}))
     lines = list(filter(None, found))
     yield from lines
+    if forbidden := inventory.forbidden_controllers():
+        text = "missing pods are not reported, because the control plane may not read their controllers"
+        hint = 'grant "list" and "watch" on them to its service account'
+        yield Line(PROXIES, OK, text, first_details(forbidden), hint, Check.CONTAINERS.value, unobserved=True)
     states = {instance.state for instance in present if instance.is_registered}
     if State.SERVING in states and not covered and all(line.state == OK for line in lines):
         is_whole = not lines and states.isdisjoint((State.SILENT, State.UNKNOWN))
@@ -90,7 +94,7 @@ def _service_line(service: str, instances: Sequence[Instance], outage: Outage | 
 def _line(
     service: str, state: str, text: str, instances: Sequence[Instance], hint: str, *, check: Check = Check.PROXIES
 ) -> Line:
-    details = first_details([instance.text for instance in instances])
+    details = first_details(instance_texts(instances))
     return Line(PROXIES, state, f"{name_of(service)}: {text}", details, hint, check.value, service)
 
 

@@ -144,6 +144,8 @@ class Instance:
     is_gateway: bool = False
     is_in_mesh: bool = True
     """False if it is not meant to have a proxy. Its faults are then not reported."""
+    is_missing: bool = False
+    """Whether it is a pod that its controller wants, but has not created."""
     is_present: bool = True
     """False once it is stopped and its owner lists it no more. It stays for an hour, because its calls do."""
 
@@ -238,6 +240,11 @@ def _is_successor(seen: Instance, before: Instance) -> bool:
         return True
     # Docker counts from 0 again when a user starts a container.
     return seen.id.platform is Platform.DOCKER and seen.restarts < before.restarts
+
+
+def instance_texts(instances: Sequence[Instance]) -> list[str]:
+    """Return a sentence about each instance. The missing pods of one controller share theirs."""
+    return list(dict.fromkeys(instance.text for instance in instances))
 
 
 def address_text(host: str, port: int) -> str:

@@ -22,7 +22,8 @@ from meshd.control.graph.builder import HOUR, CallReports, Report
 from meshd.control.instances.containers import Container, Containers
 from meshd.control.instances.endpoints import read_endpoints
 from meshd.control.instances.instance import Instance, InstanceId, Platform, State, follow_instance
-from meshd.control.instances.kubernetes import EventsOf, as_last_known, pod_id, read_pod, read_unlisted_pod
+from meshd.control.instances.kubernetes import as_last_known, pod_id, read_pod, read_unlisted_pod
+from meshd.control.instances.missing import gets_proxy, read_missing_pods, workload_of
 from meshd.control.instances.processes import Demand, read_process
 from meshd.control.instances.reach import failed_connects, unreachable_reason
 from meshd.control.instances.sidecars import Proxy, silent_proxy
@@ -30,6 +31,8 @@ from meshd.control.instances.starts import StartHistory, record_starts
 from meshd.control.registry.pods import PodIndex, is_injected
 from meshd.control.registry.proxies import Nodes
 from meshd.control.registry.status import Node, NodeKey, absence_reason
+from meshd.control.sources.kubernetes.details import ClusterDetails
+from meshd.control.sources.kubernetes.shortages import Shortage
 from meshd.control.sources.sidecars.workloads import Workload
 from meshd.grouping import grouped
 from meshd.incremental.persistent import ChunkCache, difference
@@ -83,6 +86,12 @@ def _live_pods(documents: Iterable[Document]) -> Iterator[Document]:
             yield document
 
 
+def _namespaces(documents: Iterable[Document]) -> Iterator[Document]:
+    for document in documents:
+        if document.kind == "Namespace" and document.key.group == CORE:
+            yield from (document, *document.elsewhere)
+
+
 class Inventory:
     """The instances of a mesh. It reads the reports of proxies from its creation on.
 
@@ -92,7 +101,7 @@ class Inventory:
         containers: What the agents of Docker machines report. None without that feature.
         mesh: Returns the published mesh, once there is one.
         gone: Returns the hosts of the services that have lost all their proxies, and that nobody has removed.
-        pod_events: Returns the events of a pod.
+        clusters: The events of pods, and the controllers that lack pods.
         wall_clock: Seconds since the epoch.
     """
 
@@ -104,17 +113,19 @@ class Inventory:
         containers: Containers | None,
         mesh: Callable[[], Mesh | None],
         gone: Callable[[], Collection[str]],
-        pod_events: EventsOf,
+        clusters: ClusterDetails,
         wall_clock: Callable[[], float],
     ) -> None:
         self._nodes = nodes
         self.containers = containers
         self._mesh = mesh
         self.gone = gone
-        self._pod_events = pod_events
+        self._clusters = clusters
         self._wall_clock = wall_clock
         self._reporters: dict[NodeKey, _Reporter] = {}
         self._pods = ChunkCache(_live_pods)
+        self._namespaces = ChunkCache(_namespaces)
+        self._short_since: dict[Shortage, float] = {}
         self._pod_index = PodIndex()
         self._places: dict[NodeKey, tuple[Workload, InstanceId]] = {}
         self._sources: Mapping[InstanceId, _Sources] = {}
@@ -136,13 +147,19 @@ class Inventory:
         return (*known, *endpoints)
 
     def with_crashed(self, service: str) -> tuple[Instance, ...]:
-        """Also return those that have left after a crash. Nobody lists a process that is not started again."""
-        return (*self.of(service), *self._crashed.get(service, ()))
+        """Return those that exist, and those that have left after a crash. Nobody lists a process that is not started again."""
+        created = [instance for instance in self.of(service) if not instance.is_missing]
+        return (*created, *self._crashed.get(service, ()))
 
     def all(self) -> Collection[Instance]:
         """Return all pods, containers and processes, also those that are no longer present."""
         self._update()
         return self._instances.values()
+
+    def forbidden_controllers(self) -> list[str]:
+        """Return the kinds whose missing pods are unknown, because their cluster denies the permission."""
+        by_cluster = grouped((cluster, str(resource)) for cluster, resource in self._clusters.forbidden())
+        return [", ".join(kinds) + (f" in the cluster {name}" if name else "") for name, kinds in by_cluster.items()]
 
     def container_at(self, proxy: str, address: str) -> str:
         """See ``Containers``."""
@@ -181,7 +198,17 @@ class Inventory:
         now, mesh = self._wall_clock(), self._mesh()
         statuses = {} if self.containers is None else self.containers.statuses()
         nodes, listed = self._nodes, self._nodes.listed_clusters()
-        inputs = (nodes.unsaved, nodes.interruptions, nodes.failure_reports, nodes.pods, id(mesh), statuses, listed)
+        shortages = self._clusters.shortages()
+        inputs = (
+            nodes.unsaved,
+            nodes.interruptions,
+            nodes.failure_reports,
+            nodes.pods,
+            id(mesh),
+            statuses,
+            listed,
+            shortages,
+        )
         max_age = MAX_SETTLED_AGE if self._is_settled else MAX_AGE
         if inputs == self._read_inputs and 0 <= now - self._read_at < max_age:
             return
@@ -197,8 +224,13 @@ class Inventory:
                 seen = self._read(instance_id, own, mesh, now, demand)
                 instance = follow_instance(instance, seen, now)
             instances[instance_id] = instance
+        for seen in self._find_missing_pods(shortages, instances.values(), mesh, now):
+            instances[seen.id] = follow_instance(self._instances.get(seen.id), seen, now)
         self._sources, self._instances = sources, instances
         self._is_settled = all(map(_is_settled, instances.values()))
+        self._group_by_service(instances)
+
+    def _group_by_service(self, instances: Mapping[InstanceId, Instance]) -> None:
         present = (instance for instance in instances.values() if instance.is_present)
         self._by_service = grouped((host, each) for each in present for host in each.services or (each.workload,))
         crashed = (instance for instance in instances.values() if instance.crashes and not instance.is_present)
@@ -209,7 +241,7 @@ class Inventory:
     ) -> Instance:
         pod, container, proxy, is_current = sources
         if pod is not None:
-            instance = read_pod(pod, proxy, mesh, now, self._pod_events)
+            instance = read_pod(pod, proxy, mesh, now, self._clusters.events.of)
             return instance if is_current else as_last_known(instance)
         if instance_id.platform is Platform.DOCKER:
             assert self.containers is not None
@@ -218,6 +250,22 @@ class Inventory:
         if instance_id.platform is Platform.KUBERNETES:
             return read_unlisted_pod(instance_id, proxy, mesh)
         return read_process(instance_id, proxy, mesh, now, demand)
+
+    def _find_missing_pods(
+        self, shortages: Sequence[Shortage], existing: Iterable[Instance], mesh: Mesh | None, now: float
+    ) -> list[Instance]:
+        self._short_since = {shortage: self._short_since.get(shortage, now) for shortage in shortages}
+        if not shortages:
+            return []
+        namespaces = {(each.cluster, each.name): each.labels for each in self._namespaces(self._nodes.documents)}
+        # A sidecar that the user has added can have any name.
+        with_proxy = {instance.workload for instance in existing if instance.is_pod and instance.is_in_mesh}
+        missing = []
+        for shortage, since in self._short_since.items():
+            labels = namespaces.get((shortage.cluster, shortage.namespace), {})
+            if workload_of(shortage) in with_proxy or gets_proxy(shortage, labels, mesh):
+                missing += read_missing_pods(shortage, now - since, mesh, self._clusters.events.of)
+        return missing
 
     def _demand(self) -> Demand:
         last_starts: dict[str, float] = {}

@@ -11,7 +11,7 @@ from meshd.app.control.settings import ControlSettings
 from meshd.app.control.store_url import SCHEME, SHARED_ETCD_MARK, find_etcd, is_etcd, services_of
 from meshd.app.control.stores import open_store
 from meshd.config.documents.source import Source, SourceLost, SourceSet
-from meshd.control.sources.kubernetes.events import PodEvents
+from meshd.control.sources.kubernetes.details import ClusterDetails
 from meshd.errors import ConfigError
 from meshd.net.address import Address
 from tests.support.fakes.etcd import FakeEtcd
@@ -70,7 +70,9 @@ POLICY = "{apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata
 
 
 def source_of(store: Path, state: Path, **settings) -> Source:
-    return open_store(None, ControlSettings(store=store, **settings), state, memory_dependencies(), PodEvents()).source
+    return open_store(
+        None, ControlSettings(store=store, **settings), state, memory_dependencies(), ClusterDetails()
+    ).source
 
 
 async def published_names(source: Source) -> list[str]:

@@ -26,8 +26,11 @@ def containers_of(statuses):
     )
 
 
-def inventory_of(nodes, reports, clock, *, containers=None, mesh=lambda: None, gone=tuple, events=lambda *_: None):
-    return Inventory(nodes, reports, containers=containers, mesh=mesh, gone=gone, pod_events=events, wall_clock=clock)
+def inventory_of(
+    nodes, reports, clock, *, containers=None, mesh=lambda: None, gone=tuple, events=lambda *_: None, clusters=None
+):
+    clusters = clusters or SimpleNamespace(events=SimpleNamespace(of=events), shortages=tuple, forbidden=list)
+    return Inventory(nodes, reports, containers=containers, mesh=mesh, gone=gone, clusters=clusters, wall_clock=clock)
 
 
 def activity_of(nodes, reports, inventory, clock, changes=tuple):

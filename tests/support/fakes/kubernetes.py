@@ -8,6 +8,7 @@ from urllib.parse import parse_qs, urlsplit
 
 import trio
 
+from meshd.control.sources.kubernetes.shortages import CONTROLLERS
 from meshd.control.sources.kubernetes.source import KubernetesSource
 from meshd.net.address import Address
 from meshd.net.clients.http import ClientContext
@@ -27,6 +28,7 @@ PATHS = {
     "Service": "api/v1/services",
     "Secret": "api/v1/secrets",
     "Pod": "api/v1/pods",
+    **{kind: f"apis/apps/v1/{kind.lower()}s" for kind in CONTROLLERS},
 }
 SPECS: dict[str, dict[str, Any]] = {
     "VirtualService": {"spec": {"hosts": ["reviews"], "http": [{"route": [{"destination": {"host": "reviews"}}]}]}},
@@ -88,7 +90,7 @@ class ApiServer:
 
     def put(self, kind: str, name: str, **fields: Any) -> None:
         known = name in self.objects[PATHS[kind]]
-        self._tell("MODIFIED" if known else "ADDED", kind, name, {**SPECS[kind], **fields})
+        self._tell("MODIFIED" if known else "ADDED", kind, name, {**SPECS.get(kind, {}), **fields})
 
     def delete(self, kind: str, name: str) -> None:
         self._tell("DELETED", kind, name, {})

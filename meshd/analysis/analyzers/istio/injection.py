@@ -18,6 +18,7 @@ from meshd.config.model.codes import Code
 from meshd.config.model.discovery.kubernetes import PROXY, KnownWorkload
 from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.findings import Finding
+from meshd.config.model.injection import INJECTION_LABEL, REVISION
 from meshd.config.yaml.document import Document
 from meshd.config.yaml.parser import parse
 from meshd.protocol.messages import ambient
@@ -60,10 +61,6 @@ IMAGE_MISMATCH: Final = Code(
     "Restart the pods.",
 )
 
-
-INJECTION_LABEL: Final = "istio-injection"
-"""Label of a namespace: ``enabled`` or ``disabled``."""
-REVISION: Final = "istio.io/rev"
 
 IGNORED_NAMESPACES: Final = frozenset({"kube-system", "kube-public", "kube-node-lease", "local-path-storage"})
 """Namespaces of Kubernetes itself, which never get sidecars."""

@@ -16,7 +16,6 @@ import attrs
 
 from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, finding_of, findings_of, for_each
 from meshd.analysis.analyzers.istio.annotations import INJECT
-from meshd.analysis.analyzers.istio.injection import INJECTION_LABEL, REVISION
 from meshd.config.kinds.fields import Map, look_up, look_up_list
 from meshd.config.kinds.gateway_api.references import LabelSelectorRequirement
 from meshd.config.kinds.problems import ANY_RESOURCE, Level, Problem, with_paths
@@ -25,6 +24,7 @@ from meshd.config.model.codes import Code
 from meshd.config.model.discovery.kubernetes import PROXY
 from meshd.config.model.findings import Finding
 from meshd.config.model.hosts import is_ip
+from meshd.config.model.injection import INJECTION_LABEL, REVISION
 from meshd.config.yaml.document import Document, Path
 
 INVALID_WEBHOOK: Final = Code(

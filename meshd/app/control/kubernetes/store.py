@@ -19,7 +19,7 @@ from meshd.certs.tls.clients import client_context
 from meshd.config.documents.source import REGISTRY_RANK, Source
 from meshd.config.model.discovery.networks import DEFAULT_CLUSTER_NAME
 from meshd.control.sources.gateway_dns import GatewayNames
-from meshd.control.sources.kubernetes.events import PodEvents
+from meshd.control.sources.kubernetes.details import ClusterDetails
 from meshd.control.sources.kubernetes.kinds import REGISTRY_KINDS, REMOTE_CLUSTER_KINDS
 from meshd.control.state.files import source_file
 from meshd.disk import bounded, files
@@ -54,7 +54,7 @@ def create_store_source(
     history: History,
     memory: RecordingMemory,
     deps: ProcessDependencies,
-    events: PodEvents,
+    details: ClusterDetails,
 ) -> ClusterStore:
     """The source for the settings' store. ``history`` and ``memory`` remember the content of its resources.
 
@@ -75,13 +75,13 @@ def create_store_source(
         identity_file=source_file(settings.state_directory / CLUSTER_IDS, "store"),
         last_good=memory,
         work=deps.work,
-        events=events,
+        details=details,
     )
     return ClusterStore(source, lambda: ApiServer(service, context), history, memory)
 
 
 def create_registry_source(
-    url: RegistryUrl, settings: ControlSettings, deps: ProcessDependencies, events: PodEvents | None
+    url: RegistryUrl, settings: ControlSettings, deps: ProcessDependencies, details: ClusterDetails | None
 ) -> Source | None:
     """The services of a cluster, as a source; None when the cluster is the store, which has them already.
 
@@ -111,7 +111,7 @@ def create_registry_source(
             source_file(settings.state_directory / "clusters", str(url)), deps.wall_clock, deps.work
         ),
         identity_file=source_file(settings.state_directory / CLUSTER_IDS, str(url)),
-        events=events,
+        details=details,
     )
 
 
@@ -158,12 +158,13 @@ def own_cluster_name(settings: ControlSettings) -> str:
 
 
 def open_remote_clusters(
-    settings: ControlSettings, deps: ProcessDependencies, sources: Sources, events: PodEvents
+    settings: ControlSettings, deps: ProcessDependencies, sources: Sources, details: ClusterDetails
 ) -> RemoteClusters:
     """The clusters that Secrets of the store give access to."""
     state, context = settings.state_directory, client_context(deps)
 
     def forget(name: str) -> None:
+        details.forget(name)
         # If the file stays, the next cluster needs `meshd accept-loss`.
         with suppress(OSError):
             files.remove(source_file(state / CLUSTER_IDS, source_name(name)))
@@ -181,7 +182,7 @@ def open_remote_clusters(
             cluster=name,
             memory=ClusterObjectCache(source_file(state / "clusters", name), deps.wall_clock, deps.work),
             identity_file=source_file(state / CLUSTER_IDS, source_name(name)),
-            events=events,
+            details=details,
         )
 
     return RemoteClusters(own_cluster_name(settings), make, GatewayNames(context.resolver), sources, forget)

@@ -11,7 +11,7 @@ from meshd.control.health.incidents.downtime import Downtime, ServiceState
 from meshd.control.health.incidents.entries import Entry, entry_text, sort_entries
 from meshd.control.health.incidents.text import Headline, name_of
 from meshd.control.health.lines import first_details
-from meshd.control.instances.instance import Instance, State
+from meshd.control.instances.instance import Instance, State, instance_texts
 from meshd.grouping import grouped
 from meshd.protocol.messages.health import ERROR, WARNING
 
@@ -121,4 +121,4 @@ def _entry_of(downtime: Downtime) -> Entry:
 
 
 def _details(faults: Sequence[Instance]) -> tuple[str, ...]:
-    return first_details([fault.text for fault in faults])
+    return first_details(instance_texts(faults))

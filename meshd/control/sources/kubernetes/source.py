@@ -6,6 +6,7 @@ the copy, all proxies would lose the cluster's endpoints, although these work.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
@@ -28,7 +29,8 @@ from meshd.control.autosave import Write, save_json, save_on_change
 from meshd.control.sources.files import FileSource, ManualWatcher, Store, inline, wait_until
 from meshd.control.sources.kubernetes.cache import NAME, Objects
 from meshd.control.sources.kubernetes.client import ApiServer, ResourceWatcher
-from meshd.control.sources.kubernetes.events import PodEvents
+from meshd.control.sources.kubernetes.collection import WatchedCollection
+from meshd.control.sources.kubernetes.details import ClusterDetails
 from meshd.control.sources.kubernetes.identity import ClusterIdentity
 from meshd.control.sources.kubernetes.kinds import (
     WATCHED_KINDS,
@@ -40,12 +42,16 @@ from meshd.control.sources.kubernetes.kinds import (
     select_watchable_resources,
     versions_to_discover,
 )
+from meshd.control.sources.kubernetes.shortages import CONTROLLERS, Shortage, find_shortage
 from meshd.control.state.files import load_or_set_aside
 from meshd.disk import files
 from meshd.net.abc import Work
 from meshd.net.clients.http import ClientContext
 from meshd.net.clients.service import Service, ServiceError
+from meshd.net.log_limit import ProblemLog
 from meshd.units import SECONDS
+
+log = logging.getLogger(__name__)
 
 RESTORE_DELAY: Final = 15 * SECONDS
 """Time after the start. ``control/sources/merger.py`` waits twice as long for a source."""
@@ -63,6 +69,10 @@ DEBOUNCE_DELAY = 0.05 * SECONDS
 """Changes within this time are published together, because a deployment changes a hundred endpoints at once."""
 MAX_HOLD_TIME = 60 * SECONDS
 """How long an operator's change may delay other changes. Endpoints change continuously."""
+CONTROLLER_WATCH_DURATION: Final = 300
+"""Seconds. The probes of the server end the watches of a lost connection earlier."""
+FORBIDDEN_INTERVAL: Final = 30 * SECONDS
+"""A role may never allow the watch of controllers, and each refusal is a line in the audit log of the cluster."""
 
 NOT_CONFIGURATION = VOLATILE_KINDS | {(CORE, "Node"), (CORE, "Secret")}
 """The types for which a list is too expensive to confirm a change."""
@@ -157,7 +167,7 @@ class KubernetesSource:
         identity_file: See ``ClusterIdentity``.
         last_good: See ``Objects``. The source tells it when to save.
         work: Saves in a thread.
-        events: Gets the events of this cluster's pods on demand.
+        details: Gets the events and the controllers of this cluster; None: they are not read.
     """
 
     def __init__(
@@ -175,13 +185,14 @@ class KubernetesSource:
         identity_file: Path | None = None,
         last_good: LastGoodStore | None = None,
         work: Work = inline,
-        events: PodEvents | None = None,
+        details: ClusterDetails | None = None,
     ) -> None:
         self._service = service
         self._context = context
         self._watched = watched
         self._memory = memory
-        self._events, self._cluster = events or PodEvents(), cluster
+        self._details, self._cluster = details, cluster
+        self._controllers = [_controller_collection(kind, cluster) for kind in CONTROLLERS]
         # The known objects are kept between runs, so that unchanged ones are not parsed again.
         self.objects = Objects(
             name, rank=rank, mark=mark, cluster=cluster, last_good=last_good, keeps_texts=memory is not None
@@ -277,12 +288,25 @@ class KubernetesSource:
                 await watchers.follow_types(resources)
                 await watchers.wait_known()
                 resources_nursery.start_soon(watchers.keep_discovering)
-                resources_nursery.start_soon(self._events.follow, self._cluster, partial(server.exchange, "GET"))
+                if self._details is not None:
+                    self._follow_details(self._details, server, resources_nursery)
                 self._watchers = watchers
                 await self._files.run(publish)
         finally:
             self._watchers = None
             server.close()
+
+    def _follow_details(self, details: ClusterDetails, server: ApiServer, nursery: trio.Nursery) -> None:
+        details.add(self._cluster, self._controllers)
+        nursery.start_soon(details.events.follow, self._cluster, partial(server.exchange, "GET"))
+        for collection in self._controllers:
+            nursery.start_soon(collection.run, server, CONTROLLER_WATCH_DURATION)
+
+
+def _controller_collection(kind: str, cluster: str) -> WatchedCollection[Shortage]:
+    resource = Resource("apps", "v1", f"{kind.lower()}s", kind)
+    problems = ProblemLog(log, f"{kind}s cannot be read, so their missing pods are not reported")
+    return WatchedCollection(resource, partial(find_shortage, kind, cluster), problems, FORBIDDEN_INTERVAL)
 
 
 @attrs.define(eq=False)

@@ -15,6 +15,7 @@ import attrs
 from meshd.config.kinds.fields import freeze
 from meshd.config.kinds.pods import controller_reference
 from meshd.control.kubernetes.injection.selection import object_at
+from meshd.control.sources.kubernetes.shortages import creation_failure
 from meshd.features.rollouts.releases.intent import DEFAULT_DEADLINE
 from meshd.grouping import grouped
 from meshd.protocol.messages.builds import RESTARTED_AT, TEMPLATE_HASH
@@ -45,10 +46,6 @@ def trim_controller(value: Mapping[str, Any]) -> dict[str, Any]:
     """Return what ``current_deployments`` needs of a Deployment or ReplicaSet. A pod template can be large."""
     metadata, spec = value["metadata"], object_at(value, "spec")
     revision = str(object_at(metadata, "annotations", REVISION))
-    problem = ""
-    for condition in object_at(value, "status", "conditions"):
-        if (condition.get("type"), condition.get("reason")) == ("ReplicaFailure", "FailedCreate"):
-            problem = str(condition.get("message"))
     return {
         "name": metadata.get("name"),
         "uid": metadata.get("uid"),
@@ -56,7 +53,7 @@ def trim_controller(value: Mapping[str, Any]) -> dict[str, Any]:
         "revision": int(revision[:18]) if revision.isdecimal() else 0,
         "labels": object_at(spec, "template", "metadata", "labels"),
         "spec": freeze({name: field for name, field in spec.items() if name != "template"}),
-        "problem": problem,
+        "problem": creation_failure(value),
         "template": _template_digest(object_at(spec, "template")),
     }
 

@@ -5,7 +5,8 @@ import json
 import pytest
 import trio
 
-from meshd.control.sources.kubernetes.events import REFRESH_INTERVAL, PodEvents, read_events
+from meshd.control.sources.kubernetes.details import ClusterDetails
+from meshd.control.sources.kubernetes.events import REFRESH_INTERVAL, read_events
 from tests.support.fakes.kubernetes import make_source
 
 PATH = "api/v1/namespaces/shop/events"
@@ -17,13 +18,13 @@ def event(reason, message="", second=0, level="Warning"):
 
 
 async def start(nursery):
-    events = PodEvents()
-    source = await make_source(nursery, events=events)
+    details = ClusterDetails()
+    source = await make_source(nursery, details=details)
     answer, listed = source.server._answer, {"items": [event("FailedMount", NO_SECRET)]}
     source.server._answer = lambda path, query: listed if path == PATH else answer(path, query)
     await source.start()
     await trio.sleep(5)
-    return events, source
+    return details.events, source
 
 
 async def test_only_a_question_causes_requests_and_no_event_changes_the_mesh(nursery, autojump_clock):
