@@ -119,6 +119,10 @@ class RequestRejected(StartError):
         self.findings = findings
 
 
+class OutdatedPlan(RequestRejected):
+    """Another change came first. Nothing is written, and a new plan can succeed."""
+
+
 def send_request(control: str, kind: type[T], path: str, request: Any = None) -> T:
     """Send a request to the control plane.
 
@@ -161,8 +165,8 @@ def find_resources(
     *,
     texts: bool = False,
     annotation: str = "",
-) -> tuple[ObjectRow, ...]:
-    """Resources of the configuration.
+) -> ObjectsResponse:
+    """Resources of the configuration, and a version that is not newer than any of them.
 
     Args:
         control: As for ``send_request``.
@@ -178,15 +182,19 @@ def find_resources(
     requirements = read_selector(selector)
     path = f"objects?annotation={annotation}" if annotation else "objects"
     selected: list[ObjectRow] = []
+    version = ""
     for kind, names in objects.items():
         name = names[0] if len(names) == 1 else ""
         request = ObjectsRequest(kind, name, namespace, texts or bool(requirements))
-        rows = send_request(control, ObjectsResponse, path, request).objects
+        response = send_request(control, ObjectsResponse, path, request)
+        rows, version = response.objects, version or response.version
         for missing in {*names} - {row.name for row in rows}:
             where = f" in the namespace {namespace}" if namespace else ""
             raise MeshdError(f"there is no {kind} {missing}{where}{_suggestion(control, kind, missing)}")
         selected += (row for row in rows if not names or row.name in names)
-    return tuple(row for row in selected if not requirements or _has_labels(row, requirements))
+    return ObjectsResponse(
+        version, tuple(row for row in selected if not requirements or _has_labels(row, requirements))
+    )
 
 
 def _suggestion(control: str, kind: str, name: str) -> str:
@@ -209,7 +217,7 @@ def text_to_edit(control: str, kind: str, name: str, namespace: str) -> str:
     Raises:
         MeshdError: the resource does not exist, or must be changed in another place. Otherwise as ``send_request``.
     """
-    rows = find_resources(control, {kind: [name]}, namespace, "", texts=True)
+    rows = find_resources(control, {kind: [name]}, namespace, "", texts=True).objects
     if len(rows) > 1:
         raise MeshdError(f"{len(rows)} resources are named {name}: name the kind with its group, as in gateway.GROUP")
     (row,) = rows
@@ -233,7 +241,8 @@ def _rejection_of(error: ServiceError) -> RequestRejected:
     except TypeError:
         rows = []
     exit_code = UNUSABLE if body.get("code") == "unusable" else 1
-    return RequestRejected(response_error_message(error.body, max_length=4000), findings_of(rows), exit_code)
+    kind = OutdatedPlan if body.get("outdated") else RequestRejected
+    return kind(response_error_message(error.body, max_length=4000), findings_of(rows), exit_code)
 
 
 def findings_of(rows: Sequence[FindingRow]) -> tuple[Finding, ...]:

@@ -5,8 +5,10 @@ from __future__ import annotations
 import json
 import os
 import sys
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Annotated, Any
 
+import attrs
 import typer
 
 from meshd.cli.config.output import (
@@ -43,7 +45,7 @@ from meshd.text import format_count, printable, similar_names
 from meshd.unknown import Unknown, UnknownResult
 
 if TYPE_CHECKING:
-    from meshd.protocol.messages.operator import ObjectRow, PastChange
+    from meshd.protocol.messages.operator import ChangeRequest, ChangeResponse, ObjectRow, PastChange
 
 
 MIN_ORIGIN_WIDTH = 12
@@ -78,7 +80,7 @@ def get(
     selection, namespace = parse_selection([kind, *(names or ())], "" if all_namespaces else namespace)
     from meshd.cli.config.client import find_resources
 
-    resources = find_resources(control, selection, namespace, selector, texts=output != "table")
+    resources = find_resources(control, selection, namespace, selector, texts=output != "table").objects
     if not resources:
         _note_unknown_namespace(control, namespace)
     for row in resources:
@@ -104,7 +106,7 @@ def _note_unknown_namespace(control: str, namespace: str) -> None:
 
     if namespace in {"", "default", "istio-system"}:
         return
-    rows = find_resources(control, {"": ()}, "", "")
+    rows = find_resources(control, {"": ()}, "", "").objects
     namespaces = {row.name if row.kind == "Namespace" else row.namespace for row in rows}
     if namespace not in namespaces:
         suggestion = "".join(f"; did you mean {name}?" for name in similar_names(namespace, namespaces))
@@ -182,6 +184,7 @@ def apply(
     Example: meshd apply -f routes.yaml --wait
     """
     paths = shared.input_paths(file, more)
+    from meshd.cli.config.conflicts import replan_on_conflict
     from meshd.cli.config.guard import follow_guard, guard_seconds, replay_recent_calls, warn_of_failing_calls
     from meshd.cli.files.upload import read_texts
     from meshd.protocol.messages.operator import ChangeRequest
@@ -189,10 +192,15 @@ def apply(
     seconds = guard_seconds(guard)
     texts = read_texts(paths)
     request = ChangeRequest(texts, namespace=namespace, dry_run=dry_run, force=force, since=since, guard=seconds)
-    if traffic:
-        check_traffic(request, traffic, control)
     replay = None if traffic else replay_recent_calls(request, control)
-    response = send_change(control, "apply", request)
+
+    def attempt() -> ChangeResponse:
+        if traffic:
+            check_traffic(request, traffic, control)
+        return send_change(control, "apply", request)
+
+    # With --since, the user has confirmed the change only for that version.
+    response = attempt() if since else replan_on_conflict(attempt)
     check_not_empty(response, paths)
     unconfirmed = None
     try:
@@ -241,6 +249,7 @@ def edit(
         raise typer.BadParameter("name one resource: KIND NAME", param_hint="NAME")
     ((kind, name),) = targets
     from meshd.cli.config.client import RequestRejected, open_editor, send_request, text_to_edit
+    from meshd.cli.config.conflicts import replan_on_conflict
     from meshd.protocol.messages.operator import ChangeRequest, ChangeResponse, SentText
 
     before = text_to_edit(control, kind, name, namespace)
@@ -251,7 +260,7 @@ def edit(
         return
     request = ChangeRequest((SentText(str(path), after),), namespace=namespace, force=force)
     try:
-        response = send_request(control, ChangeResponse, "apply", request)
+        response = replan_on_conflict(lambda: send_request(control, ChangeResponse, "apply", request))
     except BaseException as error:
         print_message(f"your text is in {path}")
         if isinstance(error, RequestRejected):
@@ -318,27 +327,34 @@ def delete(
         raise typer.BadParameter(
             "name the resources: KIND NAME, KIND -l LABELS, KIND --all, or -f FILE", param_hint="KIND"
         )
-    from meshd.cli.config.client import find_resources
+    from meshd.cli.config.conflicts import replan_on_conflict
     from meshd.cli.files.upload import read_texts
     from meshd.protocol.messages.operator import ChangeRequest, ObjectName
 
+    objects = tuple(ObjectName(kind, name, namespace) for kind, name in targets)
+    request = ChangeRequest(read_texts(file or ()), objects, namespace, dry_run, force, missing=ignore_not_found)
     if by_label:
-        targets = [(row.full_kind, row.name) for row in find_resources(control, selection, namespace, selector)]
-        if not targets:
-            print_message("no resources found")
-            return
-    request = ChangeRequest(
-        read_texts(file or ()),
-        tuple(ObjectName(kind, name, namespace) for kind, name in targets),
-        namespace=namespace,
-        dry_run=dry_run,
-        force=force,
-        missing=ignore_not_found,
-    )
-    response = send_change(control, "delete", request)
+        response = replan_on_conflict(lambda: _delete_selected(request, selection, selector, control))
+    else:
+        response = replan_on_conflict(lambda: send_change(control, "delete", request))
     if file and not ignore_not_found:
         check_not_empty(response, file)
     finish_change(response, control, dry_run=dry_run, wait=wait, timeout=timeout)
+
+
+def _delete_selected(
+    request: ChangeRequest, kinds: Mapping[str, Sequence[str]], selector: str, control: str
+) -> ChangeResponse:
+    """Delete the resources that have the labels at the moment of the deletion."""
+    from meshd.cli.config.client import find_resources
+    from meshd.protocol.messages.operator import ObjectName
+
+    found = find_resources(control, kinds, request.namespace, selector)
+    if not found.objects:
+        print_message("no resources found")
+        raise typer.Exit
+    objects = tuple(ObjectName(row.full_kind, row.name, request.namespace) for row in found.objects)
+    return send_change(control, "delete", attrs.evolve(request, objects=objects, since=found.version))
 
 
 DIFF_FOUND = 1
@@ -485,12 +501,14 @@ def rollback(
 ) -> None:
     """Roll back to an earlier configuration version. This creates a new version.
 
-    Files that were edited by hand since then get their old text back, including comments. You can undo the rollback
-    in the same way.
+    Files that were edited by hand since then get their old text back, including comments. After a rollback, the
+    command needs a VERSION, so that a second one cannot bring the bad change back.
     """
+    from meshd.cli.config.conflicts import replan_on_conflict
     from meshd.protocol.messages.operator import RollbackRequest
 
-    response = send_change(control, "rollback", RollbackRequest(version, dry_run, force))
+    request = RollbackRequest(version, dry_run, force)
+    response = replan_on_conflict(lambda: send_change(control, "rollback", request))
     finish_change(response, control, dry_run=dry_run, wait=wait, timeout=timeout)
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import sys
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from getpass import getpass
 from pathlib import Path
 from typing import Final
@@ -13,9 +13,9 @@ import attrs
 import typer
 
 from meshd.cli.analyze.verdict import REFUSAL_CODES
-from meshd.cli.clients.changes import after_change
 from meshd.cli.config.client import send_request
-from meshd.cli.config.output import finish_change, send_change
+from meshd.cli.config.generated import write_generated
+from meshd.cli.config.output import finish_change
 from meshd.cli.external.plan import KINDS, ApiOptions, ExternalApi, HeaderKey, Plan, find_accounts
 from meshd.cli.output import print_message
 from meshd.config.documents.publish import HTTP_PORT, resources_text
@@ -26,12 +26,10 @@ from meshd.disk import bounded
 from meshd.errors import MeshdError
 from meshd.pem import CERTIFICATE, decode_pem, pem_problem
 from meshd.protocol.messages.operator import (
-    ChangeRequest,
     FindingRow,
     ObjectRow,
     ObjectsRequest,
     ObjectsResponse,
-    SentText,
 )
 from meshd.protocol.messages.proxy import NodesResponse, is_name
 from meshd.protocol.snapshot.formats import EGRESS_GATE
@@ -108,7 +106,7 @@ def _read_file(file: Path, subject: str) -> bytes:
 
 @attrs.frozen
 class Configuration:
-    """The resources that a command has read. If somebody changes them before ``send``, nothing is written."""
+    """The resources that a command has read."""
 
     control: str
     rows: Sequence[ObjectRow]
@@ -135,26 +133,26 @@ class Configuration:
         plan = ExternalApi(host, namespace, self.rows).add(attrs.evolve(options, accounts=accounts), force=force)
         return attrs.evolve(plan, notes=(*notes, *plan.notes))
 
-    def send(self, plan: Plan, *, force: bool, dry_run: bool, wait: bool, timeout: float) -> None:
-        """Carry out the plan."""
-        requests = []
-        if plan.writes:
-            requests.append(("apply", _apply_request(plan)))
-        if plan.deletions:
-            requests.append(("delete", ChangeRequest(objects=plan.deletions, missing=True)))
-        if not requests:
-            print_message("nothing to change")
-            _print_notes(plan)
-        version = self.version
-        for index, (path, request) in enumerate(requests):
-            sent = attrs.evolve(request, dry_run=dry_run, force=force, since=version)
-            with after_change(version != self.version, "a part of the change is made"):
-                response = send_change(self.control, path, sent)
-            if index == 0:
-                # The notes describe the result, so a rejected change has none.
-                _print_notes(plan)
-            version = response.version
+    def read_again(self) -> Configuration:
+        return self.read(self.control)
+
+    def send(
+        self,
+        make_plan: Callable[[Configuration, bool], Plan],
+        *,
+        force: bool,
+        dry_run: bool,
+        wait: bool,
+        timeout: float,
+    ) -> Plan:
+        """Plan a change and carry it out. ``make_plan``: see ``write_generated``."""
+        plan, response = write_generated(self, make_plan, "external", force=force, dry_run=dry_run)
+        _print_notes(plan)
+        if plan.writes or plan.deletions:
             finish_change(response, self.control, dry_run=dry_run, wait=wait, timeout=timeout)
+        else:
+            print_message("nothing to change")
+        return plan
 
     def check_calls(self, plan: Plan) -> None:
         """Fail if a proxy of a named service refuses the host."""
@@ -172,10 +170,6 @@ class Configuration:
 def _print_notes(plan: Plan) -> None:
     for note in plan.notes:
         print_message(printable(note))
-
-
-def _apply_request(plan: Plan) -> ChangeRequest:
-    return ChangeRequest(texts=(SentText("external", resources_text(plan.writes)),))
 
 
 def print_resources(plan: Plan, *, with_keys: bool) -> None:

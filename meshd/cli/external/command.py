@@ -13,7 +13,7 @@ from meshd.cli.options.shared import expand_flag_groups
 from meshd.cli.output import OutputOption, emit
 
 if TYPE_CHECKING:
-    from meshd.cli.external.plan import ApiOptions
+    from meshd.cli.external.plan import ApiOptions, Plan
 
 app = typer.Typer(help="Let some services call an external API, with a key that they never see.")
 
@@ -122,11 +122,14 @@ def add(
     name, port = client.parse_host(host)
     options = flags.options(port)
     configuration = client.Configuration.read(control)
-    plan = configuration.plan_addition(name, namespace, services or (), options, force=force)
+
+    def make_plan(present: client.Configuration, is_forced: bool) -> Plan:
+        return present.plan_addition(name, namespace, services or (), options, force=is_forced)
+
     if dry_run:
-        client.print_resources(plan, with_keys=print_keys)
+        client.print_resources(make_plan(configuration, force), with_keys=print_keys)
         return
-    configuration.send(plan, force=force, dry_run=False, wait=wait, timeout=timeout)
+    plan = configuration.send(make_plan, force=force, dry_run=False, wait=wait, timeout=timeout)
     if wait:
         with after_change(bool(plan.writes), STORED):
             configuration.check_calls(plan)
@@ -159,6 +162,8 @@ def remove(
     from meshd.cli.external import client, plan
 
     name, _ = client.parse_host(host)
-    configuration = client.Configuration.read(control)
-    removal = plan.ExternalApi(name, namespace, configuration.rows).remove()
-    configuration.send(removal, force=force, dry_run=dry_run, wait=wait, timeout=timeout)
+
+    def make_plan(present: client.Configuration, _is_forced: bool) -> Plan:
+        return plan.ExternalApi(name, namespace, present.rows).remove()
+
+    client.Configuration.read(control).send(make_plan, force=force, dry_run=dry_run, wait=wait, timeout=timeout)

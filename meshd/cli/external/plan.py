@@ -62,7 +62,7 @@ class ApiOptions:
 
 @attrs.frozen
 class Plan:
-    """A change of the configuration. The ``writes`` come first, so that no header outlasts its Secret."""
+    """A change of the configuration."""
 
     resources: tuple[Resource, ...] = ()
     """What the host has after the change, without the Secrets and the ConfigMap that stay as they are."""

@@ -9,6 +9,7 @@ from typing import Any, Final
 from meshd.cli.clients.traffic import evaluate_traffic
 from meshd.cli.clock import wall_clock
 from meshd.cli.config.client import find_resources, send_request
+from meshd.cli.config.conflicts import replan_on_conflict
 from meshd.config.kinds.fields import DEFAULT_NAMESPACE, TRUE
 from meshd.config.kinds.security import DRY_RUN
 from meshd.config.yaml.parser import read_values
@@ -34,20 +35,25 @@ def apply_in_dry_run(text: str, control: str) -> ChangeResponse:
     Raises:
         StartError: the mesh has another policy with the same name, or the control plane rejects the change.
     """
+    return replan_on_conflict(lambda: _apply_in_dry_run(text, control))
+
+
+def _apply_in_dry_run(text: str, control: str) -> ChangeResponse:
     now = str(int(wall_clock()))
     policies: list[Resource] = read_values(text)
     existing = find_resources(control, {KIND: []}, "", "", texts=True)
-    replaceable = {_policy_name(each): each for each in _filter_dry_run(existing)}
-    others = {f"{row.namespace}/{row.name}" for row in existing} - replaceable.keys()
+    replaceable = {_policy_name(each): each for each in _filter_dry_run(existing.objects)}
+    others = {f"{row.namespace}/{row.name}" for row in existing.objects} - replaceable.keys()
     if conflicts := sorted(others & {_policy_name(each) for each in policies}):
         # A policy in force must not be replaced by one that refuses nothing.
         raise StartError(f"the mesh already has a policy {conflicts[0]}: rename it, or apply the proposal from a file")
     for each in policies:
-        each["metadata"]["annotations"] = {DRY_RUN: "true", PROPOSED_ANNOTATION: now}
-        if (old := replaceable.get(_policy_name(each))) and (version := old["metadata"].get("resourceVersion")):
-            # The control plane then rejects the change if someone has just put the policy in force.
-            each["metadata"]["resourceVersion"] = version
-    return _apply_policies(policies, control)
+        old = replaceable.get(_policy_name(each))
+        # The calls since an equal proposal still count.
+        is_same = old is not None and old.get("spec") == each.get("spec")
+        began = old["metadata"]["annotations"][PROPOSED_ANNOTATION] if old and is_same else now
+        each["metadata"]["annotations"] = {DRY_RUN: "true", PROPOSED_ANNOTATION: began}
+    return _apply_policies(policies, existing.version, control)
 
 
 def _filter_dry_run(rows: Iterable[ObjectRow]) -> list[Resource]:
@@ -63,7 +69,7 @@ def evaluate_dry_run(control: str) -> TrafficResponse:
     Raises:
         StartError: there are no such policies, or no calls.
     """
-    policies = _dry_run_policies(control)
+    policies, _ = _dry_run_policies(control)
     begin = min(int(each["metadata"]["annotations"][PROPOSED_ANNOTATION]) for each in policies)
     now = wall_clock()
     files = (SentText(SOURCE_NAME, _policies_text(map(_without_dry_run, policies))),)
@@ -76,16 +82,31 @@ def enforce_policies(control: str) -> ChangeResponse:
     Raises:
         StartError: there are no such policies, or the control plane rejects the change.
     """
-    return _apply_policies(map(_without_dry_run, _dry_run_policies(control)), control)
+    confirmed, _ = _dry_run_policies(control)
+
+    def attempt() -> ChangeResponse:
+        policies, version = _dry_run_policies(control)
+        if _specs(policies) != _specs(confirmed):
+            reason = "nothing was changed, because the proposed policies have just changed"
+            raise StartError(f"{reason}: check them with `meshd propose status`", exit_code=1)
+        return _apply_policies(map(_without_dry_run, policies), version, control)
+
+    return replan_on_conflict(attempt)
 
 
-def _dry_run_policies(control: str) -> list[Resource]:
-    policies = _filter_dry_run(find_resources(control, {KIND: []}, "", "", texts=True, annotation=PROPOSED_ANNOTATION))
+def _specs(policies: Iterable[Resource]) -> dict[str, object]:
+    return {_policy_name(each): each.get("spec") for each in policies}
+
+
+def _dry_run_policies(control: str) -> tuple[list[Resource], str]:
+    """The proposed policies, and the version of the configuration."""
+    found = find_resources(control, {KIND: []}, "", "", texts=True, annotation=PROPOSED_ANNOTATION)
+    policies = _filter_dry_run(found.objects)
     if not policies:
         raise StartError(
             "there are no proposed policies in dry run: see `meshd propose policies --dry-run`", exit_code=1
         )
-    return policies
+    return policies, found.version
 
 
 def _without_dry_run(policy: Resource) -> Resource:
@@ -94,10 +115,9 @@ def _without_dry_run(policy: Resource) -> Resource:
     return {**policy, "metadata": {**metadata, "annotations": others}}
 
 
-def _apply_policies(policies: Iterable[Resource], control: str) -> ChangeResponse:
-    return send_request(
-        control, ChangeResponse, "apply", ChangeRequest((SentText(SOURCE_NAME, _policies_text(policies)),))
-    )
+def _apply_policies(policies: Iterable[Resource], version: str, control: str) -> ChangeResponse:
+    request = ChangeRequest((SentText(SOURCE_NAME, _policies_text(policies)),), since=version)
+    return send_request(control, ChangeResponse, "apply", request)
 
 
 def _policies_text(policies: Iterable[Resource]) -> str:

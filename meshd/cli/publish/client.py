@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from pathlib import Path
 
 import attrs
@@ -15,10 +15,10 @@ from meshd.certs.acme.records import WAITING
 from meshd.certs.local.names import is_own_machine
 from meshd.certs.local.trust import LOCAL_ISSUER
 from meshd.cli.cert.acme import error_explanation, list_control_certificates, trust_instructions, wait_for_orders
-from meshd.cli.clients.changes import after_change
 from meshd.cli.clock import wall_clock
 from meshd.cli.config.client import findings_of, send_request, wait_for_version
-from meshd.cli.config.output import NOT_DONE, finish_change, print_rejection, send_change, show_findings
+from meshd.cli.config.generated import write_generated
+from meshd.cli.config.output import NOT_DONE, finish_change, print_rejection, show_findings
 from meshd.cli.output import emit, print_message
 from meshd.cli.password import ask_for_entry
 from meshd.cli.publish.hints import gateway_hint, https_hint
@@ -42,12 +42,11 @@ from meshd.protocol.messages.docker import DOCKER_GATEWAY
 from meshd.protocol.messages.health import ERROR
 from meshd.protocol.messages.operator import (
     CONTROL_PLANE,
-    ChangeRequest,
     ChangeResponse,
     FindingRow,
+    ObjectRow,
     ObjectsRequest,
     ObjectsResponse,
-    SentText,
     WaitRequest,
     WaitResponse,
 )
@@ -57,7 +56,6 @@ from meshd.text import first_names, printable
 from meshd.unknown import Unknown, UnknownResult
 
 _SELECTOR = " ".join(map("=".join, INGRESS_SELECTOR.items()))
-_HOST_WITHOUT_ROUTES = "MD0041"
 MAX_LISTED_ROUTES = 3
 
 
@@ -122,7 +120,7 @@ def read_site_password(users: Sequence[str], paths: Sequence[str], site: Site) -
 
 @attrs.frozen
 class Change:
-    """The configuration that a command has read. If somebody changes it before ``send``, nothing is written."""
+    """The configuration that a command has read."""
 
     control: str
     planner: Planner
@@ -144,49 +142,42 @@ class Change:
         planner = Planner(rows, first.acme, force, root_namespace, listen_ports_of(nodes), is_compose)
         return cls(control, planner, responses[0].version, dry_run)
 
-    def send(self, plan: Plan) -> str:
-        """Carry out the plan, or show it in a dry run. Returns the version of the configuration."""
-        version, text = self.version, resources_text(plan.writes)
-        requests = [
-            ("apply", ChangeRequest(texts=(SentText("published", text),) if plan.writes else ())),
-            ("delete", ChangeRequest(objects=plan.deletions, missing=True)),
-        ]
-        if plan.site is not None:
-            # A redirect ends before its Gateway loses the host, or the change would have a finding.
-            requests.reverse()
-        requests.append(("delete", ChangeRequest(objects=plan.unused, missing=True)))
-        for path, request in requests:
-            if not (request.texts or request.objects):
-                continue
-            sent = attrs.evolve(request, dry_run=self.dry_run, force=self.planner.force, since=version)
-            with after_change(version != self.version, "a part of the change is made"):
-                response = send_change(self.control, path, sent)
-            version = response.version
-            self._show(plan, request, response)
+    @property
+    def rows(self) -> Sequence[ObjectRow]:
+        return self.planner.rows
+
+    def read_again(self) -> Change:
+        return self.read(self.control, dry_run=self.dry_run, force=self.planner.force)
+
+    def send(self, make_plan: Callable[[Planner], Plan]) -> tuple[Plan, str]:
+        """Plan a change and carry it out, or show it in a dry run. Returns the plan and the resulting version."""
+
+        def checked_plan(change: Change, force: bool) -> Plan:
+            planner = attrs.evolve(change.planner, force=force)
+            return planner.check_protection(make_plan(planner))
+
+        plan, response = write_generated(
+            self, checked_plan, "published", force=self.planner.force, dry_run=self.dry_run
+        )
+        if self.dry_run and plan.site is not None:
+            _show_dry_run(plan, response)
+        else:
+            finish_change(response, self.control, dry_run=self.dry_run, wait=False, timeout=0)
         for note in plan.notes:
             print_message(printable(note))
-        return version
+        return plan, response.version
 
-    def _show(self, plan: Plan, request: ChangeRequest, response: ChangeResponse) -> None:
-        if self.dry_run and plan.site is not None and request.objects:
-            for each in request.objects:
-                print_message(f"this would also delete {each.kind} {each.namespace}/{each.name}")
-        elif self.dry_run and plan.site is not None:
-            # The output is a file for `meshd apply`.
-            _print_resources(plan)
-            # A dry run has deleted nothing, so the control plane still analyzes these resources.
-            deleted = {f"{each.kind.partition('.')[0]} {each.namespace}/{each.name}" for each in plan.deletions}
-            findings = findings_of([each for each in response.findings if each.origin not in deleted])
-            show_findings(findings)
-            print_rejection(response.changes, findings)
-            if any(each.problem for each in response.changes) or any(each.level == "Error" for each in findings):
-                raise typer.Exit(NOT_DONE)
-        else:
-            if plan.site is not None and (request.objects or plan.unused):
-                # The Gateway has the host without routes only until the next request.
-                findings_left = tuple(each for each in response.findings if each.code != _HOST_WITHOUT_ROUTES)
-                response = attrs.evolve(response, findings=findings_left)
-            finish_change(response, self.control, dry_run=self.dry_run, wait=False, timeout=0)
+
+def _show_dry_run(plan: Plan, response: ChangeResponse) -> None:
+    """The output is a file for ``meshd apply``."""
+    _print_resources(plan)
+    for each in plan.deletions:
+        print_message(f"this would also delete {each.kind} {each.namespace}/{each.name}")
+    findings = findings_of(response.findings)
+    show_findings(findings)
+    print_rejection(response.changes, findings)
+    if any(each.problem for each in response.changes) or any(each.level == "Error" for each in findings):
+        raise typer.Exit(NOT_DONE)
 
 
 def _print_resources(plan: Plan) -> None:

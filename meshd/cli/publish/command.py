@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, NamedTuple
 
@@ -15,6 +16,7 @@ from meshd.errors import ConfigError
 
 if TYPE_CHECKING:
     from meshd.cli.publish.plan import SiteOptions
+    from meshd.config.documents.passwords import SitePassword
     from meshd.config.documents.publish import Site
 
 SITE_METAVAR = "HOST[:PORT][/PATH]"
@@ -181,12 +183,17 @@ def publish(
     options = site_flags.options(parsed, port, force=force, drops_password=password_flags.no_password)
     change = client.Change.read(control, dry_run=dry_run, force=force)
     destination = plan.find_destination(service, namespace, change.planner.rows)
-    # Nobody should type a password for a command that fails anyway.
-    planned = change.planner.publish(parsed, destination, None, options)
-    if password_flags.password:
-        password = client.read_site_password(password_flags.password, password_flags.password_path or (), parsed)
-        planned = change.planner.publish(parsed, destination, password, options)
-    version = change.send(change.planner.check_protection(planned))
+
+    @functools.cache
+    def password() -> SitePassword:
+        return client.read_site_password(password_flags.password or (), password_flags.password_path or (), parsed)
+
+    def make_plan(planner: plan.Planner) -> plan.Plan:
+        # Nobody should type a password for a command that fails anyway.
+        planned = planner.publish(parsed, destination, None, options)
+        return planner.publish(parsed, destination, password(), options) if password_flags.password else planned
+
+    planned, version = change.send(make_plan)
     with after_change(not dry_run, "the site is stored"):
         works = client.report(change, planned, destination, version if wait else "", timeout)
     if not works:
@@ -212,4 +219,4 @@ def unpublish(
 
     parsed, _ = client.read_site(site)
     change = client.Change.read(control, dry_run=dry_run, force=force)
-    change.send(change.planner.check_protection(change.planner.unpublish(parsed)))
+    change.send(lambda planner: planner.unpublish(parsed))

@@ -93,7 +93,7 @@ class SiteOptions:
 
 @attrs.frozen
 class Plan:
-    """A change of the configuration. Without a ``site``, ``writes`` come first, so that no route outlasts its password."""
+    """A change of the configuration."""
 
     writes: tuple[Resource, ...] = ()
     deletions: tuple[ObjectName, ...] = ()
@@ -104,8 +104,6 @@ class Plan:
     notes: tuple[str, ...] = ()
     alias: str = ""
     """The host that redirects to the site."""
-    unused: tuple[ObjectName, ...] = ()
-    """What to delete after the ``writes``, which no longer refer to it."""
 
 
 def location(site: Site) -> str:
@@ -216,8 +214,11 @@ class Planner:
         exempt = self._exempt_sites(site, routes) | ({location(site)} if options.drops_password else set())
         plan = Plan(
             (*secrets, *map(service.annotate, passwords), *_with_exemptions(resources, exempt)),
-            deletions=(*map(_name_of, dropped), *(() if alias else self._stored_redirect(site))),
-            unused=tuple(self._unused(resolved)),
+            deletions=(
+                *map(_name_of, dropped),
+                *(() if alias else self._stored_redirect(site)),
+                *self._unused(resolved),
+            ),
             alias=alias,
             site=resolved,
             is_plain_by_choice=False in schemes,

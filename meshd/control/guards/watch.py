@@ -48,7 +48,7 @@ from meshd.control.guards.verdict import Verdict
 from meshd.control.health.lines import first_details, report
 from meshd.control.state.files import UnreadableState, list_state, load_state
 from meshd.control.store.apply import ChangeOptions, ChangeRefused, ChangeResult, ConfigurationChanger
-from meshd.control.store.changes import Change
+from meshd.control.store.changes import ROLLBACK, Change
 from meshd.control.store.plan import Action, ChangeNotPossible, digest_of
 from meshd.disk import files
 from meshd.errors import MeshdError
@@ -517,7 +517,7 @@ class ChangeGuards:
         # The old resources may have errors, but they were in force together with all the present ones.
         history, version = self.changer.history, guard.watch.version
         since = version if history.version == version else ""
-        how = f"rollback by the guard of {version}"
+        how = f"{ROLLBACK} by the guard of {version}"
         options = ChangeOptions(Operator(guard.by, Role.EDITOR), how, force=bool(since), since=since)
         try:
             await self.changer.undo(guard.texts, options)

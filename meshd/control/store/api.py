@@ -25,12 +25,20 @@ from meshd.control.api.requests import JSON, NO_STORE, Handler, Refusal, Respons
 from meshd.control.guards.watch import ChangeGuards
 from meshd.control.registry.status import UNFULFILLED
 from meshd.control.store.apply import ChangeOptions, ChangeRefused, ChangeResult, ConfigurationChanger
-from meshd.control.store.changes import ConfigurationHistory, change_of, finding_rows, past_change, resource_rows
+from meshd.control.store.changes import (
+    ROLLBACK,
+    ConfigurationHistory,
+    change_of,
+    finding_rows,
+    past_change,
+    resource_rows,
+)
 from meshd.control.store.comparison import different_resources
 from meshd.control.store.plan import (
     ChangeNotPossible,
     ConcurrentChange,
     NotWritable,
+    OutdatedChange,
     StoreContent,
     StoreView,
     UncertainWrite,
@@ -140,6 +148,9 @@ class ChangeApi:
             return Response(400, json.dumps({**error_body, "findings": rows}).encode(), headers)
         except ChangeNotPossible as error:
             raise Refusal(400, error.code, str(error), hint=HINTS.get(error.code, "")) from error
+        except OutdatedChange as error:
+            outdated = {"code": "conflict", "message": str(error), "mend": HINTS["conflict"], "outdated": True}
+            return Response(400, json.dumps(outdated).encode(), headers)
         except ConcurrentChange as error:
             raise Refusal(400, "conflict", str(error)) from error
         except UncertainWrite as error:
@@ -166,6 +177,8 @@ class ChangeApi:
         """
         await self.changer.wait_ready()
         deps = self.changer.deps
+        # With a later version, a change that is planned from these resources could overwrite another one.
+        version = self.changer.history.version
         kinds = (
             frozenset((kind.group, kind.name) for kind in kinds_named(request.kind)) if request.kind else frozenset()
         )
@@ -196,12 +209,15 @@ class ChangeApi:
         mesh = self.rollout.publisher.mesh
         root = mesh.root_namespace if isinstance(mesh, Mesh) else ""
         has_acme = deps.without_certificate is None
-        return ObjectsResponse(self.changer.history.version, tuple(rows), has_acme, root, deps.has_separate_directory)
+        return ObjectsResponse(version, tuple(rows), has_acme, root, deps.has_separate_directory)
 
     async def _apply(self, body: bytes, operator: Operator) -> ChangeResponse:
         request = read(ChangeRequest, body, limit=MAX_UPLOAD_SIZE)
         options = _change_options(operator, "apply", request)
-        change = partial(self.changer.apply, request.texts, request.namespace, options)
+        deleted = tuple(self._keys(request.objects)) if request.objects else ()
+        change = partial(
+            self.changer.apply, request.texts, request.namespace, options, deleted, missing=request.missing
+        )
         if not request.guard or request.dry_run:
             return await self._change_response(await change(), options)
         result, guard = await self.guards.guard(change, request.guard, operator, request)
@@ -269,6 +285,8 @@ class ChangeApi:
         index = _find_version(history, request.version) if request.version else 1
         if index >= len(history.changes):
             raise ChangeNotPossible("no_version", ["there is no version before this one"])
+        if not request.version and history.ends_with_rollback:
+            raise ChangeNotPossible("no_version", [_already_rolled_back(history)])
         if not (request.version or request.force) and (names := self.changer.invalid_edits()):
             reason = (
                 f"the latest edit of {', '.join(names[:MAX_LISTED_ERRORS])} has an error and is not in force, "
@@ -276,7 +294,7 @@ class ChangeApi:
                 f"or confirm this with `meshd rollback {history.changes[index].version}`"
             )
             raise ChangeNotPossible("conflict", [reason])
-        options = attrs.evolve(options, how=f"rollback to {history.changes[index].version}")
+        options = attrs.evolve(options, how=f"{ROLLBACK} to {history.changes[index].version}")
         return await self._change_response(await self.changer.rollback(index, options), options)
 
     async def _wait(self, body: bytes, _: Operator) -> object:
@@ -406,6 +424,15 @@ def _find_version(history: ConfigurationHistory, version: str) -> int:
     if index is None:
         raise _no_version(f"there is no version {version[:80]!r}")
     return index
+
+
+def _already_rolled_back(history: ConfigurationHistory) -> str:
+    rollback, undone = history.changes[:2]
+    author = f", by {rollback.by}" if rollback.by else ""
+    return (
+        f"nothing was changed, because the latest change is already a rollback{author}. To undo it, run "
+        f"`meshd rollback {undone.version}`; to go further back, name a version from `meshd history`"
+    )
 
 
 def _no_version(reason: str) -> ChangeNotPossible:

@@ -33,12 +33,14 @@ from meshd.control.store.plan import (
     ChangeNotPossible,
     ConcurrentChange,
     NotWritable,
+    OutdatedChange,
     Plan,
     Step,
     StoreContent,
     StoreView,
     WritableStore,
     digest_of,
+    join_plans,
     place_of,
     plan_apply,
     plan_delete,
@@ -195,6 +197,8 @@ class ChangeOptions:
     dry_run: bool = False
     force: bool = False
     since: str = ""
+    base: str = ""
+    """The version that the change is planned for. Unlike with ``since``, only a later change of the store ends it."""
     whole: bool = False
     """Restore the complete resources, as in ``ApplyOptions``."""
     version: str = ""
@@ -294,29 +298,39 @@ class ConfigurationChanger:
             return True
         return False
 
-    async def apply(self, texts: Sequence[SentText], namespace: str, options: ChangeOptions) -> ChangeResult:
-        """Create or update the resources in these texts.
+    async def apply(
+        self,
+        texts: Sequence[SentText],
+        namespace: str,
+        options: ChangeOptions,
+        deleted: Collection[Key] = (),
+        *,
+        missing: bool = False,
+    ) -> ChangeResult:
+        """Create or update the resources in these texts, and delete others in the same change.
 
         Raises:
             ChangeNotPossible: this is not possible or not allowed.
             NotWritable, ConcurrentChange: see ``WritableStore``.
         """
         wanted, findings = await self.deps.work(partial(self._read, texts, namespace))
-        keys = [each.key for each in wanted]
-        return await self._change(
-            options, keys, lambda present: plan_apply(wanted, present, dry_run=options.dry_run), findings
-        )
+
+        def make(present: StoreView) -> Plan:
+            plan = plan_apply(wanted, present, dry_run=options.dry_run)
+            return join_plans(plan, self._plan_delete(deleted, present, missing=missing)) if deleted else plan
+
+        return await self._change(options, [*(each.key for each in wanted), *deleted], make, findings)
 
     async def delete(self, keys: Iterable[Key], options: ChangeOptions, *, missing: bool = False) -> ChangeResult:
         """Delete resources. Raises as ``apply``."""
         wanted = dict.fromkeys(keys)
+        return await self._change(options, wanted, partial(self._plan_delete, wanted, missing=missing))
+
+    def _plan_delete(self, keys: Collection[Key], present: StoreView, *, missing: bool) -> Plan:
+        wanted = set(keys)
         others = {each.key: each.origin for each in self.deps.documents() if each.key in wanted}
-
-        def make(present: StoreView) -> Plan:
-            kept = {key: self.deps.name_of(file) for key, file in self.deps.kept() if key in others}
-            return plan_delete(wanted, present, missing=missing, others=others, kept=kept)
-
-        return await self._change(options, wanted, make)
+        kept = {key: self.deps.name_of(file) for key, file in self.deps.kept() if key in others}
+        return plan_delete(keys, present, missing=missing, others=others, kept=kept)
 
     async def rollback(self, index: int, options: ChangeOptions) -> ChangeResult:
         """Return to the version of a change in the history. Raises as ``apply``."""
@@ -329,7 +343,17 @@ class ConfigurationChanger:
         # Clusters, registries, --mesh-config and new releases also create versions, which no rollback reverts.
         if self.deps.writable is not None and all(each.by or each.files for each in history.changes[:index]):
             options = attrs.evolve(options, since=history.version, version=version)
-        return await self.restore(texts, options)
+        try:
+            return await self.restore(texts, attrs.evolve(options, base=history.version))
+        except OutdatedChange:
+            await self.catch_up(APPLY_TIMEOUT)
+            now = self.history.recorded
+            if now.version == version or not now.edits_since(history.version):
+                raise
+            reason = (
+                f"nothing was changed, because the rollback would also undo {now.version}, which has just been made"
+            )
+            raise ChangeNotPossible("conflict", [reason]) from None
 
     async def restore(self, texts: Mapping[str, bytes | None], options: ChangeOptions) -> ChangeResult:
         """Restore texts of an older version. Raises as ``apply``."""
@@ -505,8 +529,7 @@ class ConfigurationChanger:
                 kept = {key for key, _ in self.deps.kept()}
                 await self.read_edits(force=options.force, keys=set(keys) - kept)
             if options.since and not self.history.version.startswith(options.since):
-                now = f"the current version is {self.history.version}, not {options.since}"
-                raise ChangeNotPossible("conflict", [f"{now}: check the latest changes, then try again"])
+                raise self._outdated(options.since)
             present = await self._present(keys, whole=options.whole)
             try:
                 plan = await self.deps.work(lambda: make(present))
@@ -535,11 +558,31 @@ class ConfigurationChanger:
                 )
             if not plan.texts and not plan.dropped:
                 return ChangeResult(plan, (*reported, *self._held_back(plan)))
+            await self._check_base(plan, options)
             previous = self.history.version
             reported += await self._write(result, options)
             reported += self.deps.notes() if plan.texts else ()
             reported += self._held_back(plan)
             return ChangeResult(plan, await self._with_warnings(before, after, reported), previous)
+
+    async def _check_base(self, plan: Plan, options: ChangeOptions) -> None:
+        """Check that the texts of a plan belong to the version that its sender has read.
+
+        The store then compares these texts when it writes. Another control plane or an editor may have changed them
+        before they were read, without a new version here yet.
+        """
+        base = options.base or options.since
+        if not base:
+            return
+        known = self.history.recorded.digests
+        if any(known.get(name, "") != plan.expected.get(name, "") for name in plan.texts):
+            await self.catch_up(APPLY_TIMEOUT)
+        if self.history.recorded.edits_since(base):
+            raise self._outdated(base)
+
+    def _outdated(self, version: str) -> OutdatedChange:
+        now = f"the current version is {self.history.version}, not {version}"
+        return OutdatedChange(f"{now}: check the latest changes, then try again")
 
     def _held_back(self, plan: Plan) -> tuple[Finding, ...]:
         """Return the errors about the resources of a plan that are stored, but not in force."""

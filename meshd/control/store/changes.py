@@ -33,6 +33,9 @@ MAX_OBJECTS_PER_CHANGE: Final = 100
 FIRST_SEEN: Final = "first seen"
 """``Change.how`` of the beginning of a history."""
 
+ROLLBACK: Final = "rollback"
+"""The first word in ``Change.how`` of a rollback by an operator or a guard."""
+
 UNKNOWN: Final = "unknown"
 """The digest of a text whose content is unknown."""
 
@@ -94,6 +97,20 @@ class ConfigurationHistory:
         """Return the latest change that created a version. The first digits of the version are sufficient."""
         indexes = (index for index, change in enumerate(self.changes) if version and change.version.startswith(version))
         return next(indexes, None)
+
+    @property
+    def ends_with_rollback(self) -> bool:
+        """Whether the latest change has undone an earlier one."""
+        latest, *earlier = self.changes
+        if latest.by or latest.files or not latest.texts:
+            return latest.how.startswith(ROLLBACK)
+        # A cluster does not tell why another control plane or kubectl has written, so the content decides.
+        replaced = {(name, before) for change in earlier for name, (before, _) in change.texts.items()}
+        return all((name, after) in replaced for name, (_, after) in latest.texts.items())
+
+    def edits_since(self, version: str) -> list[Change]:
+        """Return the changes of the store after a version. Clusters and registries also create versions."""
+        return [change for change in self.changes[: self.find(version)] if change.texts]
 
     def texts_after(self, index: int) -> dict[str, str]:
         """Return the texts that were different after a change, with their digests at that time."""

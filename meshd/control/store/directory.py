@@ -31,7 +31,7 @@ from meshd.control.sources.files import Store
 from meshd.control.sources.reader import FileReader
 from meshd.control.store.layout import Layout
 from meshd.control.store.modes import close_files, make_directories, write_staged
-from meshd.control.store.plan import ConcurrentChange, NotWritable, digest_of
+from meshd.control.store.plan import ConcurrentChange, NotWritable, OutdatedChange, digest_of
 from meshd.disk import bounded, files
 from meshd.errors import describe_os_error
 from meshd.net.abc import Work
@@ -168,7 +168,7 @@ class WritableDirectory:
                 self._finish_journal()
                 for name, digest in expected.items():
                     if digest_of(self.read_text(name)) != digest:
-                        raise ConcurrentChange(
+                        raise OutdatedChange(
                             f"{name} was changed at the same time: check the latest version, then try again"
                         )
                 self._check_new_directories(texts)

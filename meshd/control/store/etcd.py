@@ -38,7 +38,7 @@ from meshd.control.store.changes import (
     history_to_json,
     without_oldest,
 )
-from meshd.control.store.plan import ConcurrentChange, NotWritable, StoreContent, UncertainWrite, digest_of
+from meshd.control.store.plan import NotWritable, OutdatedChange, StoreContent, UncertainWrite, digest_of
 from meshd.disk import files
 from meshd.errors import ConfigError
 from meshd.net.abc import Work
@@ -312,7 +312,7 @@ class EtcdStore:
                 "force. See the control plane's log for the reason"
             )
         if any(self.shared.digests.get(name, "") != digest for name, digest in expected.items()):
-            raise ConcurrentChange(CONFLICT_MESSAGE)
+            raise OutdatedChange(CONFLICT_MESSAGE)
         self._check_routes(texts)
         history = self._head_after(texts)
         while len(head := pack_head(history)) > MAX_VALUE_SIZE and len(history.changes) > 1:
@@ -380,13 +380,13 @@ class EtcdStore:
         """Check that a head was written, although its response was lost. Other changes may have followed it.
 
         Raises:
-            ConcurrentChange: another control plane has written a different head.
+            OutdatedChange: another control plane has written a different head.
         """
         with suppress(ConfigError):
             await self._read_head(client)
         is_listed = history.version != base_version and history.changes[0] in self.shared.changes
         if not is_listed and pack_head(self.shared) != pack_head(history):
-            raise ConcurrentChange(CONFLICT_MESSAGE)
+            raise OutdatedChange(CONFLICT_MESSAGE)
 
     async def _sweep(self, client: EtcdClient, digests: Iterable[str], since: int) -> None:
         """Delete texts that nothing uses any more, unless another control plane is about to use them."""

@@ -104,6 +104,10 @@ class ConcurrentChange(MeshdError):
     """A text has changed since it was read."""
 
 
+class OutdatedChange(ConcurrentChange):
+    """Another change came first. Nothing is written, and a new plan can succeed."""
+
+
 class NotWritable(MeshdError):
     """The store rejects writes: it is read-only, or full."""
 
@@ -467,6 +471,18 @@ def plan_delete(
             steps.append(Step(key, Action.DELETED, name, before))
     _raise_on_problems(problems)
     return attrs.evolve(_build_plan(steps, present), steps=(*steps, *dropped), dropped=frozenset(kept))
+
+
+def join_plans(applied: Plan, deleted: Plan) -> Plan:
+    """Return one plan that does the work of ``plan_apply`` and of ``plan_delete``.
+
+    Raises:
+        ChangeNotPossible: a resource is in both.
+    """
+    if both := {step.key for step in applied.steps} & {step.key for step in deleted.steps}:
+        raise ChangeNotPossible("twice", sorted(f"{key} cannot be both applied and deleted" for key in both))
+    steps = (*applied.steps, *deleted.steps)
+    return Plan(steps, {**applied.texts, **deleted.texts}, {**applied.expected, **deleted.expected}, deleted.dropped)
 
 
 def plan_texts(texts: Mapping[str, bytes | None], present: StoreView) -> Plan:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from functools import partial
 from typing import Any
+from unittest.mock import AsyncMock
 
 import attrs
 import pytest
@@ -15,7 +16,7 @@ from meshd.cli.propose.command import print_changes
 from meshd.config.documents.text import STAMP_PREFIX
 from meshd.control.api.operator.roles import ANONYMOUS
 from meshd.control.api.requests import Refusal
-from meshd.control.store.apply import ChangeOptions
+from meshd.control.store.apply import ChangeOptions, ConfigurationChanger
 from meshd.control.store.plan import ChangeNotPossible, digest_of
 from meshd.errors import ConfigError
 from meshd.protocol.messages.operator import (
@@ -134,8 +135,10 @@ async def test_the_past_can_be_seen_and_had_again(mesh: Mesh, open_shop: Open) -
     newest = (await shop.ask("history"))["changes"][0]
     assert (newest["by"], newest["how"]) == ("anna", f"rollback to {first}")
     assert "files" not in newest
-    # And back again.
-    await shop.ask("rollback", RollbackRequest())
+    for force in (False, True):
+        with pytest.raises(Refusal, match=f"already a rollback, by anna. .*`meshd rollback {change['version']}`"):
+            await shop.ask("rollback", RollbackRequest(force=force))
+    await shop.ask("rollback", RollbackRequest(change["version"]))
     assert (shop.store / "mine.yaml").read_text() == f"# mine, later, with a remark\n{OTHER}"
 
 
@@ -174,9 +177,73 @@ async def test_a_version_that_was_seen_must_still_be_in_force(mesh: Mesh, open_s
     shop = await open_shop(mesh)
     seen = (await shop.apply(ROUTE))["version"]
     await shop.apply(OTHER, since=seen[:8])
-    with pytest.raises(Refusal, match="the current version is") as raised:
-        await shop.apply(ROUTE, since=seen)
-    assert raised.value.code == "conflict"
+    answer = await shop.apply(ROUTE, since=seen)
+    assert (answer["code"], answer["outdated"], "the current version is" in answer["message"]) == (
+        "conflict",
+        True,
+        True,
+    )
+
+
+async def test_a_write_that_has_no_version_yet_is_not_overwritten(mesh: Mesh, open_shop: Open, monkeypatch) -> None:
+    """Another control plane can write between the check of the version and the plan."""
+    shop = await open_shop(mesh)
+    seen = (await shop.apply(ROUTE))["version"]
+    monkeypatch.setattr(ConfigurationChanger, "read_edits", AsyncMock())
+    file = shop.store / "applied/default/VirtualService-reviews.yaml"
+    file.write_text(OTHER)
+    assert (await shop.apply(ROUTE.replace("hello", "mine"), since=seen))["outdated"]
+    assert file.read_text() == OTHER
+
+
+async def test_a_list_has_no_later_version_than_its_resources(mesh: Mesh, open_shop: Open) -> None:
+    shop = await open_shop(mesh)
+    seen = (await shop.apply(ROUTE))["version"]
+    changer = mesh.control.components.api_context.changer
+    deps = changer.deps
+
+    async def work_during_a_change(function):
+        changer.deps = deps
+        await shop.apply(OTHER)
+        return function()
+
+    changer.deps = attrs.evolve(deps, work=work_during_a_change)
+    assert (await shop.ask("objects", ObjectsRequest("vs")))["version"] == seen
+
+
+async def test_one_change_can_apply_and_delete(mesh: Mesh, open_shop: Open) -> None:
+    shop = await open_shop(mesh)
+    before = (await shop.apply(ROUTE))["version"]
+    old = (ObjectName("vs", "reviews"),)
+    with pytest.raises(Refusal, match="both applied and deleted"):
+        await shop.apply(OTHER, objects=old)
+    answer = await shop.apply(ROUTE.replace("name: reviews", "name: new"), objects=old)
+    assert ([each["action"] for each in answer["changes"]], answer["previous"]) == (["created", "deleted"], before)
+    assert [file.name for file in shop.store.rglob("*.yaml")] == ["VirtualService-new.yaml"]
+
+
+@pytest.mark.parametrize("is_rollback", [False, True])
+async def test_a_rollback_keeps_a_change_that_comes_first(
+    mesh: Mesh, open_shop: Open, monkeypatch, is_rollback
+) -> None:
+    shop = await open_shop(mesh)
+    await shop.apply(ROUTE)
+    await shop.apply(OTHER)
+    restore = ConfigurationChanger.restore
+
+    async def restore_later(*arguments):
+        monkeypatch.setattr(ConfigurationChanger, "restore", restore)
+        await (shop.ask("rollback", RollbackRequest()) if is_rollback else shop.apply(ROUTE.replace("hello", "hi")))
+        return await restore(*arguments)
+
+    monkeypatch.setattr(ConfigurationChanger, "restore", restore_later)
+    if is_rollback:
+        assert (await shop.ask("rollback", RollbackRequest()))["outdated"]
+    else:
+        with pytest.raises(Refusal, match="would also undo"):
+            await shop.ask("rollback", RollbackRequest())
+    await mesh.sleep(1)
+    assert await shop.said() == ("hello" if is_rollback else "hi")
 
 
 @pytest.mark.slow

@@ -34,6 +34,7 @@ from meshd.control.store.layout import Layout
 from meshd.control.store.plan import (
     ChangeNotPossible,
     NotWritable,
+    OutdatedChange,
     Plan,
     StoreContent,
     StoreView,
@@ -223,7 +224,7 @@ async def test_a_change_reads_the_latest_edits_and_needs_its_version_and_a_writa
     monkeypatch.setattr(ConfigurationChanger, "read_edits", read_edits := AsyncMock())
     changer = changer_of_files(tmp_path, writable=None)
     for since, message in (("2", "the current version is 1"), ("1", "is read-only")):
-        with pytest.raises(ChangeNotPossible, match=message):
+        with pytest.raises(OutdatedChange if since == "2" else ChangeNotPossible, match=message):
             await changer.apply([SentText("sent.yaml", ROUTE)], "default", attrs.evolve(OPTIONS, since=since))
     assert read_edits.await_count == 2
 

@@ -183,3 +183,19 @@ def test_a_large_index_is_written_at_intervals(life: Life, monkeypatch: pytest.M
     assert History(life.directory).recorded == past
     life.history.announce(AnnouncedChange("anna", "apply", {"a": digest_of(b"new")}))
     assert life.put({SERVICE: "new"}, a=b"new") == History(life.directory).recorded
+
+
+@pytest.mark.parametrize(
+    ("latest", "is_rollback"),
+    [
+        (Change("3", 0.0, "anna", "rollback by the guard of 2", texts={"a": ("bad", "good")}), True),
+        (Change("3", 0.0, "anna", "apply", texts={"a": ("bad", "good")}), False),
+        (Change("3", 0.0, files=("a",), texts={"a": ("bad", "good")}), False),
+        (Change("3", 0.0, how="kubernetes", texts={"a": ("bad", "good")}), True),
+        (Change("3", 0.0, how="kubernetes", texts={"a": ("bad", "good"), "b": ("", "new")}), False),
+        (Change("3", 0.0, how="kubernetes"), False),
+    ],
+)
+def test_a_rollback_is_known_from_its_author_or_in_a_cluster_from_its_content(latest, is_rollback) -> None:
+    history = ConfigurationHistory(changes=(latest, Change("2", 0.0, texts={"a": ("good", "bad")})))
+    assert history.ends_with_rollback == is_rollback

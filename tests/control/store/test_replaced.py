@@ -67,7 +67,7 @@ def test_a_comment_in_an_applied_file_is_copied(control):
 
 
 def test_applied_texts_and_dry_runs_need_no_copy(control):
-    for command in (APPLY, DELETE, ROLLBACK, ROLLBACK):
+    for command in (APPLY, DELETE, ROLLBACK, DELETE):
         assert send(control, command)
     write(control, "applied/default/WorkloadEntry-vm.yaml", resource("WorkloadEntry", "vm", "{address: 10.0.0.1}"))
     assert send(control, ROLLBACK)

@@ -1,92 +1,93 @@
-"""Gateways with many sites, each of which has the same kind of rule."""
+"""A store in which `meshd publish` plans its changes."""
 
 from __future__ import annotations
 
-from tests.support.builders.resources import DRY_RUN, http_gateway, ingress_policy, mesh_config, resource
-from tests.support.builders.scopes import USERS
+import json
+from collections.abc import Collection
+from typing import Any
 
-FILTER_FILE = """
-from meshd.policy import Answer
-def plain(request):
-    return Answer(403)
-async def waiting(request):
-    return Answer(403)
-"""
-"""The content of ``sites.py``."""
-_PROVIDERS = mesh_config("extensionProviders: [{name: a, envoyExtAuthzHttp: {service: login.test, port: 80}}]")
-_HOSTS = "hosts: [HOST, 'HOST:*']"
+from meshd.analysis.sites.listing import site_rows
+from meshd.cli.publish.plan import Plan, Planner, SiteOptions
+from meshd.cli.publish.ports import parse_site_url
+from meshd.config.documents.passwords import SitePassword
+from meshd.config.documents.publish import Destination, resources_text
+from meshd.config.documents.starter import starter_files
+from meshd.config.yaml.parser import read_values
+from meshd.protocol.messages.operator import ObjectRow
+from meshd.protocol.messages.proxy import GatewayNode, NodesResponse, NodeStatus
 
-
-def _to(hosts=_HOSTS, paths="paths: ['/admin*']"):
-    return f"to: [{{operation: {{{hosts}, {paths}}}}}]"
-
-
-def _own(kind, *fields):
-    return ingress_policy(kind, "NAME", *fields)
+USERS = ("admin:{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=",)
+ISTIO = "networking.istio.io/v1"
 
 
-def _authorization(action, *, more="", to=_to(), **metadata):
-    spec = f"{{action: {action}, {more}rules: [{{{to}}}]}}"
-    return resource("AuthorizationPolicy", "NAME", spec, namespace="istio-system", **metadata)
+def row_of(resource: dict) -> ObjectRow:
+    names = resource["metadata"]
+    return ObjectRow(
+        resource["kind"], resource["apiVersion"], names["namespace"], names["name"], "", value=json.dumps(resource)
+    )
 
 
-def _header_policy(effect, authority="exact: HOST"):
-    return _own("HeaderPolicy", f"rules: [{{match: [{{authority: {{{authority}}}}}], {effect}}}]")
+class Store:
+    """The resources after each plan."""
+
+    def __init__(
+        self, *, has_acme: bool = True, has_starter: bool = False, listen_ports: dict[int, int] | None = None
+    ) -> None:
+        self.resources: dict[tuple[str, str], dict] = {}
+        self.stores_certificates = False
+        self.has_acme, self.listen_ports = has_acme, listen_ports or {}
+        for resource in read_values(starter_files()["config/app.yaml"]) if has_starter else ():
+            self.add(resource["kind"], resource["spec"], resource["apiVersion"], resource["metadata"]["name"])
+
+    def add(self, kind: str, spec: dict, api: str = ISTIO, name: str = "own") -> None:
+        metadata = {"name": name, "namespace": "default"}
+        self.resources[kind, name] = {"apiVersion": api, "kind": kind, "metadata": metadata, "spec": spec}
+
+    def planner(self, *, force: bool = False) -> Planner:
+        return Planner(
+            [row_of(each) for each in self.resources.values()],
+            self.has_acme,
+            force,
+            listen_ports=self.listen_ports,
+            stores_certificates=self.stores_certificates,
+        )
+
+    def publish(
+        self, service: str, site: str, *paths: str, force: bool = False, users: Any = USERS, **options: Any
+    ) -> Plan:
+        password = SitePassword(users, paths) if paths else None
+        name, _, number = service.partition(":")
+        destination = Destination(f"{name}.default.svc.cluster.local", int(number or 80))
+        parsed, port = parse_site_url(site)
+        planner = self.planner(force=force)
+        plan = planner.publish(parsed, destination, password, SiteOptions(port, **options))
+        return self._apply(planner.check_protection(plan))
+
+    def unpublish(self, site: str, *, force: bool = False) -> Plan:
+        planner = self.planner(force=force)
+        return self._apply(planner.check_protection(planner.unpublish(parse_site_url(site)[0])))
+
+    def _apply(self, plan: Plan) -> Plan:
+        self.resources |= {(each["kind"], each["metadata"]["name"]): each for each in plan.writes}
+        for each in plan.deletions:
+            del self.resources[each.kind.partition(".")[0], each.name]
+        return plan
+
+    def listed(self, local_hosts: Collection[str] = ()) -> list[dict[str, Any]]:
+        return site_rows(self.planner().stored, self.listen_ports, local_hosts)
+
+    def text(self) -> str:
+        return resources_text(self.resources.values())
+
+    def specs(self, kind: str) -> list[dict]:
+        return [each["spec"] for each in self.resources.values() if each["kind"] == kind]
 
 
-_LIMITS = f"limits: [{{requests: 1, per: hour, {_to()}}}]"
-_DESCRIPTOR = f"{{entries: [{{key: a, value: b}}], {_to()}}}"
-RULES = {
-    "nothing": "",
-    "DENY": _authorization("DENY"),
-    "DENY with a wildcard": _authorization("DENY", to=_to("hosts: [HOST, '*.HOST']")),
-    "DENY with a prefix": _authorization("DENY", to=_to("hosts: ['HOST*']")),
-    "DENY for a list of sites": _authorization("DENY", to=_to("hosts: [ALL]")).replace("NAME", "all"),
-    "DENY in dry run": _authorization("DENY", annotations=DRY_RUN),
-    "ALLOW": _authorization("ALLOW", to=_to(paths="notPaths: ['/admin*']")),
-    "AUDIT": _authorization("AUDIT"),
-    "CUSTOM": _authorization("CUSTOM", more="provider: {name: a}, "),
-    "Password": _own("Password", USERS, _to()),
-    "Password with a wildcard": _own("Password", USERS, _to("hosts: [HOST, '*.HOST']")),
-    "AccessList": _own("AccessList", "action: ALLOW, by: remote.ip, entries: [192.0.2.0/24]", _to()),
-    "RateLimit": _own("RateLimit", _LIMITS),
-    "RateLimit in dry run": resource(
-        "RateLimit", "NAME", f"{{{_LIMITS}}}", namespace="istio-system", annotations=DRY_RUN
-    ),
-    "RateLimit with headers": _own("RateLimit", _LIMITS, "rateLimitHeaders: true"),
-    "RateLimit of a service": _own(
-        "RateLimit",
-        f"service: {{host: login.test, port: 80, domain: a, failureModeDeny: true, descriptors: [{_DESCRIPTOR}]}}",
-    ),
-    "Adapter": _own("Adapter", "file: sites.py, name: plain, timeout: 60s", _to()),
-    "Adapter that waits": _own("Adapter", "file: sites.py, name: waiting, timeout: 60s", _to()),
-    "HeaderPolicy": _header_policy("headers: {response: {set: {x-site: NAME}}}"),
-    "HeaderPolicy with a regex": _header_policy(
-        "headers: {request: {set: {x-site: NAME}}}", r"regex: 'NAME\.test(:\d+)?'"
-    ),
-    "HeaderPolicy that compresses": _header_policy("compression: {}"),
-    "HeaderPolicy that rewrites": _header_policy("rewrite: {authority: inner.HOST}"),
-}
-"""The resource of one site, in which NAME and HOST are replaced. One with ALL serves all sites.
-
-Protections cover /admin.
-"""
-
-
-def host_of_site(number):
-    return f"s{number}.test"
-
-
-def sites(count, rule, destination="web"):
-    """A Gateway, and a route and a resource for each site. The route strips /v1."""
-    route = f"route: [{{destination: {{host: {destination}}}}}]"
-    http = f"[{{match: [{{uri: {{prefix: /v1/}}}}], rewrite: {{uri: /}}, {route}}}, {{{route}}}]"
-    site = resource("VirtualService", "NAME", f"{{hosts: [HOST, '*.HOST'], gateways: [a], http: {http}}}")
-    common = http_gateway("a") + (_PROVIDERS if "CUSTOM" in rule else "")
-    if "[ALL]" in rule:
-        hosts = [f"{each}, '{each}:*', '*.{each}'" for each in map(host_of_site, range(count))]
-        common += rule.replace("[ALL]", f"[{', '.join(hosts)}]")
-    else:
-        site += rule
-    texts = (site.replace("NAME", f"s{number}").replace("HOST", host_of_site(number)) for number in range(count))
-    return common + "".join(texts)
+def with_gateway(*reasons: str) -> NodesResponse:
+    """A mesh with one ingress gateway, or with one for each of these problems."""
+    names = [(f"gateway-{number}", "istio-system", "gateway") for number in range(len(reasons) or 1)]
+    nodes = (
+        NodeStatus(*name, "gateway", "", "", "SYNCED", "1", "1", reason, 1.0, 0.0, healthy=True, release="")
+        for name, reason in zip(names, reasons or [""], strict=True)
+    )
+    return NodesResponse(tuple(nodes), gateways=tuple(GatewayNode(*name, ("istio=ingressgateway",)) for name in names))

@@ -55,6 +55,7 @@ from meshd.control.store.plan import (
     ChangeNotPossible,
     ConcurrentChange,
     NotWritable,
+    OutdatedChange,
     Plan,
     RecordingMemory,
     Step,
@@ -72,6 +73,8 @@ from meshd.units import SECONDS
 
 Value = Mapping[str, Any]
 APPLY, PATCH = "application/apply-patch+yaml", "application/json-patch+json"
+ONLY_IF_MISSING: Final = {"resourceVersion": "1"}
+"""No object has this version. The server ignores it when it creates one, and otherwise reports a conflict."""
 MAX_WRITE_ATTEMPTS: Final = 5
 """Attempts when the object has changed in the meantime. Controllers often update the status of objects."""
 
@@ -166,7 +169,7 @@ class ObjectClient:
         """Write or delete the object. Return the digest of the new object ("" if there is none).
 
         Raises:
-            ConcurrentChange: the object has changed since the change was planned.
+            OutdatedChange: the object has changed since the change was planned.
             ServiceError: the server rejected the request.
         """
         existing = write.existing
@@ -181,7 +184,7 @@ class ObjectClient:
             existing = next(iter(await self.fetch()), None)
             if existing is None or write.existing is None or text_of(existing) != text_of(write.existing):
                 break
-        raise ConcurrentChange(f"{self.key} was changed at the same time: check the latest version, then try again")
+        raise OutdatedChange(f"{self.key} was changed at the same time: check the latest version, then try again")
 
     async def undo(self, before: Value | None, written: str) -> str:
         """Put the previous object back, if the present one has the digest ``written``. Return the resulting digest.
@@ -216,7 +219,7 @@ class ObjectClient:
         # If the object was deleted in the meantime, do not create it again: the deletion was intended. The
         # preconditions ensure this.
         seen = {name: existing["metadata"][name] for name in ("uid", "resourceVersion")} if existing else {}
-        value = {**write.value, "metadata": {**write.value["metadata"], **seen}}
+        value = {**write.value, "metadata": {**write.value["metadata"], **(seen or ONLY_IF_MISSING)}}
         return digest_of(text_of(await self.apply(value, force=write.force)))
 
     async def _adopt(self, existing: Value, write: PlannedObjectWrite) -> Value:

@@ -256,6 +256,14 @@ async def test_a_real_server(deps: ProcessDependencies, tmp_path: Path) -> None:
         await tell(cluster, cluster.open(lambda: read_service(str(real.kubeconfig()), os.environ), outside))
         keep(cluster)
         await _with_finalizer(cluster, cluster.open(lambda: read_service(str(real.kubeconfig()), os.environ), outside))
+        await _created_twice(cluster.open(lambda: read_service(str(real.kubeconfig()), os.environ), outside))
+
+
+async def _created_twice(store: ClusterStore) -> None:
+    first, second = [await apply(store, text.replace("name: shop", "name: twice")) for text in (ROUTE, SHORTER)]
+    await first.write()
+    with pytest.raises(ConcurrentChange, match="changed at the same time"):
+        await second.write()
 
 
 async def _with_finalizer(cluster: Cluster, store: ClusterStore) -> None:
