@@ -17,8 +17,8 @@ from benchmarks.growth.lab import LOOPBACK, settle
 from benchmarks.lab import free_port, process_seconds
 from benchmarks.mesh_size import PATIENCE, until
 from benchmarks.startup import MESHD
+from tests.support.builders.many_sites import FILTER_FILE, RULES, host_of_site, sites
 from tests.support.builders.resources import static_service
-from tests.support.builders.sites import FILTER_FILE, RULES, host_of_site, sites
 
 MAX_GROWTH = 1.2
 """A request to the largest gateway may cost this many times as much as one to the smallest."""

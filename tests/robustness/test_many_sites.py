@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from meshd.config.extensions.registry import POLICY_KINDS
+from tests.support.builders.many_sites import FILTER_FILE, RULES, host_of_site, sites
 from tests.support.builders.resources import ingress_policy
 from tests.support.builders.scopes import HASH
-from tests.support.builders.sites import FILTER_FILE, RULES, host_of_site, sites
 from tests.support.builders.tokens import basic
 from tests.support.counting import counting_lines
 from tests.support.fakes.backends import answer
