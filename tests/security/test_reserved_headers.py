@@ -59,6 +59,14 @@ async def test_no_spelling_of_a_header_passes(nursery, autojump_clock, destinati
 
 
 @DESTINATIONS
+async def test_nginx_can_forward_a_request_with_the_headers_of_its_own_sidecar(nursery, autojump_clock, destination):
+    sidecars = await Sidecars().start(nursery, service())
+    request = b"GET /orders HTTP/1.0\r\nHost: web.test\r\nx-meshd-caller: forged\r\nConnection: close\r\n\r\n"
+    data = await received(sidecars, destination, [request])
+    assert (data.startswith(b"GET /orders HTTP/1.1\r\n"), b"forged" in data) == (True, False)
+
+
+@DESTINATIONS
 async def test_http2_does_not_pass_as_tcp(nursery, autojump_clock, destination):
     sidecars = await Sidecars().start(nursery, service())
     offer = b"GET / HTTP/1.0\r\nConnection: Upgrade\r\nUpgrade: h2c\r\n\r\n"

@@ -66,7 +66,7 @@ from meshd.proxy.addresses import OwnConnections
 from meshd.proxy.config import CompiledFilterChain, CompiledListener, CompiledSnapshot
 from meshd.proxy.confirmation import CONFIRMATION_ALPN, announce_confirmation
 from meshd.proxy.downstream.context import DownstreamContext, log_refused
-from meshd.proxy.downstream.forgery import ForgeryCheck
+from meshd.proxy.downstream.forgery import ForgeryCheck, has_reserved_header
 from meshd.proxy.downstream.greetings import GreetingProbe, ServerState
 from meshd.proxy.downstream.inspector import (
     ListenerConnection,
@@ -291,6 +291,8 @@ async def _accept_on_chain(
         _record_tls_client(context, call_path(connection, matched))
     if matched.listener.partial and sniffed.server_name:
         matched = _with_server_name(context, config, matched, sniffed.server_name)
+    if sniffed is HTTP10 and _begins_with_reserved_header(connection):
+        sniffed = HTTP11
     found = _if_allowed(accepted, _select_chain(matched, connection.local.host, sniffed))
     if found is None:
         if not closed_without_data(connection):
@@ -566,6 +568,15 @@ async def find_denial(
         if denial is not None:
             return denial
     return None
+
+
+def _begins_with_reserved_header(connection: Connection) -> bool:
+    """Nginx forwards the headers of its own sidecar, in HTTP/1.0. As TCP, ``ForgeryCheck`` would refuse the request."""
+    data = connection.receive_nowait()
+    if not data:
+        return False
+    connection.unread(data)
+    return has_reserved_header(data)
 
 
 def _chain_for_http10(listener: Listener, properties: ConnectionProperties, found: FilterChain) -> FilterChain:
