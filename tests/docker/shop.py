@@ -1,22 +1,33 @@
-"""Stands in for the processes of a shop. It uses only the standard library, because it also runs in containers.
+"""The back end of a shop. It uses only the standard library and psql, because it also runs in containers.
 
-``http`` and ``tcp`` serve at ``$PORT``. ``call NAME=URL...`` prints the names whose URLs respond.
+``api`` serves the number of orders at ``$PORT``, and ``worker`` adds orders. ``redis`` stands in for that server.
+``call NAME=URL...`` prints the names whose URLs respond.
 """
 
 import os
 import socket
 import socketserver
+import subprocess
 import sys
+import time
 import urllib.parse
 import urllib.request
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
 
 
-class Page(BaseHTTPRequestHandler):
+def query(url, statement):
+    psql = max(Path("/usr/lib/postgresql").glob("*/bin/psql"))
+    return subprocess.run([psql, "-XAtc", statement, url], capture_output=True, timeout=30, check=False).stdout
+
+
+class Orders(BaseHTTPRequestHandler):
     def do_GET(self):
+        body = b"orders: " + query(os.environ["DATABASE_URL"], "select count(*) from orders")
         self.send_response(200)
-        self.send_header("Content-Length", "0")
+        self.send_header("Content-Length", str(len(body)))
         self.end_headers()
+        self.wfile.write(body)
 
 
 class Store(socketserver.BaseRequestHandler):
@@ -27,8 +38,10 @@ class Store(socketserver.BaseRequestHandler):
 
 def responds(url):
     parts = urllib.parse.urlsplit(url)
+    if parts.scheme == "postgres":
+        return query(url, "select 1") == b"1\n"
     try:
-        if parts.path:
+        if parts.scheme == "http":
             urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url, timeout=20).close()
             return True
         with socket.create_connection((parts.hostname, parts.port), timeout=20) as connection:
@@ -38,10 +51,18 @@ def responds(url):
         return False
 
 
+def work():
+    while True:
+        query(os.environ["DATABASE_URL"], "create table if not exists orders (); insert into orders default values")
+        time.sleep(2)
+
+
 if __name__ == "__main__":
     if sys.argv[1] == "call":
         targets = (each.partition("=") for each in sys.argv[2:])
         sys.stdout.write(" ".join(["reached:", *(name for name, _, url in targets if responds(url))]) + ".\n")
+    elif sys.argv[1] == "worker":
+        work()
     else:
-        handler = Page if sys.argv[1] == "http" else Store
+        handler = Orders if sys.argv[1] == "api" else Store
         ThreadingHTTPServer((os.environ.get("HOST", "127.0.0.1"), int(os.environ["PORT"])), handler).serve_forever()
