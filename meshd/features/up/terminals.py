@@ -13,6 +13,7 @@ import os
 import select
 import sys
 import termios
+import tty
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Final, NoReturn
@@ -107,14 +108,8 @@ class LineTerminal:
         self._is_released = False
         self._discards += self._has_unread_input()
         self._open_line = b""
+        self._discard_input()
         termios.tcsetattr(self._terminal.slave, termios.TCSANOW, self._settings)
-        termios.tcflush(self._terminal.slave, termios.TCIFLUSH)
-        if self._pipe is not None:
-            self._pipe.open()
-            os.set_blocking(self.stdin, False)
-            with contextlib.suppress(BlockingIOError):
-                while os.read(self.stdin, RECENT_SIZE):
-                    pass
         os.set_blocking(self.stdin, True)
         os.set_blocking(self.stdout, True)
 
@@ -177,6 +172,19 @@ class LineTerminal:
                     on_end()
                     self._pipe.end()
             await self._activity.wait()
+
+    def _discard_input(self) -> None:
+        # Older versions of gVisor cannot flush a terminal. The loop below then reads its input.
+        with contextlib.suppress(termios.error):
+            termios.tcflush(self._terminal.slave, termios.TCIFLUSH)
+        # In this mode, an unfinished line is also readable.
+        tty.setcbreak(self._terminal.slave, termios.TCSANOW)
+        if self._pipe is not None:
+            self._pipe.open()
+        os.set_blocking(self.stdin, False)
+        with contextlib.suppress(BlockingIOError):
+            while os.read(self.stdin, RECENT_SIZE):
+                pass
 
     def _write_some(self, keys: bytes) -> int:
         edits_lines = self.has_terminal and termios.tcgetattr(self.stdin)[3] & termios.ICANON
