@@ -19,7 +19,7 @@ from meshd.app.process import journal
 from meshd.app.process.runtime import open_dependencies
 from meshd.app.process.sockets import select_search
 from meshd.app.project import PROCFILES, RUNTIME_PREFIX, RUNTIME_VARIABLE, find_project, link_of
-from meshd.app.proxy.command import check_program, mesh_variable
+from meshd.app.proxy.command import check_program
 from meshd.children import shell_exit_code
 from meshd.control import discovery
 from meshd.disk.locks import open_locked
@@ -27,7 +27,7 @@ from meshd.errors import WRONG_USAGE, StartError
 from meshd.features.up import checkouts, files, plan
 from meshd.features.up.client import MeshClient
 from meshd.features.up.lines import variable_notes
-from meshd.features.up.membership import application_variables
+from meshd.features.up.membership import expected_variables
 from meshd.features.up.output import Output
 from meshd.features.up.plan import Command, Layout, UpSettings
 from meshd.features.up.processes import Starter
@@ -92,9 +92,10 @@ def _report(text: str) -> None:
 
 def _file_notes(project: Project, command: Command) -> list[str]:
     """The notes about the ``.env`` files. Raises ConfigError."""
-    urls = {mesh_variable(service, "URL"): "" for service in project.ports}
-    notes = list(application_variables(project, "", urls).notes)
-    for note in application_variables(project, plan.COMMAND_SERVICE, urls).notes if command else ():
+    # All other lines get the same notes.
+    line = next((service for service in project.ports if service != plan.COMMAND_SERVICE), plan.COMMAND_SERVICE)
+    notes = list(expected_variables(project, line).notes)
+    for note in expected_variables(project, plan.COMMAND_SERVICE).notes if command else ():
         if note not in notes:
             notes.append(f"for {command[0]}: {note}")
     return notes
@@ -111,8 +112,7 @@ def _find_contested(entries: Sequence[Entry], project: Project) -> dict[str, str
         for entry in entries:
             if entry.service != used.service:
                 continue
-            own = {"PORT": str(project.ports[entry.service])}
-            environ = {**os.environ, **application_variables(project, entry.service, own).values}
+            environ = {**os.environ, **expected_variables(project, entry.service).values}
             if used.is_named_by(entry.command, environ):
                 raise StartError(used.problem(entry))
             if used.may_be_needed_by(entry.command, environ):
@@ -156,7 +156,9 @@ def _join_running_mesh(settings: UpSettings) -> NoReturn:
     _check_command(settings.command, project.ports)
     run_launcher(partial(_check_configuration, control))
     _report(f"{problem}, so the command uses that mesh")
-    for note in application_variables(fetch_project(place.runtime), plan.COMMAND_SERVICE, {}).notes:
+    if project.env_files:
+        _report(f"the command gets the values of its --env-file {', '.join(project.env_files)}")
+    for note in expected_variables(fetch_project(place.runtime), plan.COMMAND_SERVICE).notes:
         _report(note)
     arguments = plan.client_command(settings.command)
     wait_for_readers()

@@ -130,6 +130,14 @@ def application_variables(project: Project, service: str, own: Mapping[str, str]
     return Variables(variables, from_files.notes)
 
 
+def expected_variables(project: Project, service: str) -> Variables:
+    """As ``application_variables``, before the service's sidecar has chosen its ports."""
+    own = {mesh_variable(name, "URL"): f"http://{HOST}" for name in project.ports}
+    if port := project.ports.get(service):
+        own["PORT"] = str(port)
+    return application_variables(project, service, own)
+
+
 def _unless_in_use(port: int) -> int:
     """A second instance of a service needs another port."""
     if not bind_problem_at(Address(HOST, port)):

@@ -20,7 +20,6 @@ import trio
 
 from meshd.app.hot_restart.protocol import SOCKET_DIRECTORY
 from meshd.app.hot_restart.takeover import read_greetings
-from meshd.app.proxy.command import mesh_variable
 from meshd.app.settings import AUTO_PORT
 from meshd.children import describe_exit, shell_exit_code, wait_exit
 from meshd.config.model.hosts import service_host
@@ -30,7 +29,7 @@ from meshd.features.up import checkouts, files, plan
 from meshd.features.up.client import MeshClient
 from meshd.features.up.history import ends_with_question
 from meshd.features.up.lines import address_line, welcome_lines
-from meshd.features.up.membership import application_variables
+from meshd.features.up.membership import expected_variables
 from meshd.features.up.output import Style
 from meshd.features.up.plan import Command, Layout
 from meshd.features.up.processes import Member, Process, ProcessLog, Sidecar, Starter
@@ -191,9 +190,7 @@ class Supervisor:
     def _check_variables(self, entry: Entry) -> Sequence[str]:
         """The notes about the ``.env`` files. Raises as ``restart``, also for a port of another checkout."""
         project = self.project
-        own = {mesh_variable(service, "URL"): "" for service in project.ports}
-        own["PORT"] = str(project.ports[entry.service])
-        variables = application_variables(project, entry.service, own)
+        variables = expected_variables(project, entry.service)
         environ = {**os.environ, **variables.values}
         for used in checkouts.used_ports(os.environ):
             is_same_line = used.service == entry.service and used.directory != project.directory

@@ -1,91 +1,103 @@
-"""A process gets only the values that its own loader would choose."""
+"""A process gets only the values that its own loader would choose. ``test_loaders.py`` asks the real loaders."""
 
 import pytest
 
 from meshd.errors import ConfigError
-from meshd.features.up.dotenv import Variables, choose_variables, parse_dotenv, rankings
+from meshd.features.up.dotenv import Variables, choose_variables
+
+ENVIRON = {"MESH_DB_PORT": "21100", "HOME": "/home", "EMPTY": ""}
 
 
-def chosen(texts: dict[str, str], *named: str, for_tests: bool = False, **environ: str) -> Variables:
-    files = {name: parse_dotenv(text, name) for name, text in texts.items()}
-    return choose_variables(files, rankings(named, for_tests=for_tests), environ)
+def chosen(*texts: str, test: str = "", are_named: bool = False) -> Variables:
+    files = dict(zip((".env", ".env.local"), texts, strict=False))
+    return choose_variables(files, {".env.test": test}, ENVIRON, are_named=are_named)
 
 
-@pytest.mark.parametrize(
-    ("names", "development", "tests"),
-    [
-        (".env", ".env", ".env"),
-        (".env .env.local", ".env.local", None),
-        (".env.local", ".env.local", None),
-        (".env .env.development", ".env.development", ".env"),
-        (".env .env.local .env.development", None, None),
-        (".env.local .env.development .env.development.local", ".env.development.local", None),
-        (".env .env.local .env.test", ".env.local", ".env.test"),
-        (".env .env.test .env.test.local", ".env", ".env.test.local"),
-        (".env .env.production .env.example", ".env", ".env"),
-    ],
-)
-def test_the_ranks_of_files(names, development, tests):
-    texts = {name: f"A={name}" for name in names.split()}
-    texts[".env"] = texts.get(".env", "") + "\nDERIVED=${A}"
-    for for_tests, file in ((False, development), (True, tests)):
-        variables = chosen(texts, for_tests=for_tests)
-        assert variables.values == ({"A": file, "DERIVED": file} if file else {})
-        assert ("does not set" in "".join(variables.notes)) == (file is None)
-        assert chosen(texts, for_tests=for_tests, A="shell") == Variables({"DERIVED": "shell"}, ())
+def test_the_shell_and_a_higher_file_also_change_derived_values():
+    assert chosen("HOME=a\nB=a\nC=${HOME}/${B}", "B=b") == Variables({"B": "b", "C": "/home/b"}, ())
 
 
-def test_named_files_replace_the_usual_ones_except_those_for_tests():
-    texts = {name: f"A={name}" for name in (".env", ".env.local", ".env.test", "ci")}
-    assert chosen(texts, "ci", ".env").values == {"A": ".env"}
-    assert chosen(texts, "ci", for_tests=True).values == {"A": ".env.test"}
-    assert chosen(texts, ".env.test", "ci", for_tests=True).values == {"A": "ci"}
+def test_one_note_lists_all_names_that_are_left_to_the_application():
+    variables = chosen("DB=a\nURL=${DB:-b}\nKEY=a#b\nHOME=a#b\nPORT=3000", test="DB=c\nOTHER=c\nPORT=3001")
+    assert variables.values == {"PORT": "3000"}
+    (note,) = variables.notes
+    assert note.endswith(
+        ": DB (also in .env.test); URL (a reference has no value, or is not ${NAME} or ${NAME:-default});"
+        " KEY (loaders read the value differently)"
+    )
 
 
+@pytest.mark.parametrize("are_named", [False, True])
 @pytest.mark.parametrize(
     ("text", "value"),
     [
         ('A="db:${MESH_DB_PORT}/x"', "db:21100/x"),
-        ("A=${MESH_DB_PORT:-5432} ${MISSING:-1}${MISSING}", "21100 1"),
+        ("A=${MESH_DB_PORT:-5432} ${MISSING:-1}${EMPTY:-2}${EMPTY}${MISSING:-}", "21100 12"),
+        ("A=${MESH_DB_PORT:-a:${MISSING}}/x", "21100/x"),
+        ("A=${MISSING:-a:${OTHER:-${MESH_DB_PORT}}b}c}", "a:21100bc}"),
+        ('A={"port": ${MESH_DB_PORT}}', '{"port": 21100}'),
         ("A=${B}\nB=${C}\nC=1", "1"),
         ("A=a\nA=${A}b", "ab"),
         ("A=${A:-default}", "default"),
-        ("A=a${B}\nB=b${A}", "ab"),
-        ("A=pa$$w$HOME$", "pa$$w$HOME$"),
+        ("A=^a$", "^a$"),
+        ("A=k9${x}Tq", None),
+        ("A=${MISSING:-${OTHER}}", None),
+        ("A=a${B}\nB=b${A}", None),
+        ("A=$HOME/x", None),
+        (r"A=\${HOME}", None),
+        ("A=${HOME", None),
+        ("A=${HOME:-a", None),
+        ("A=${HOME-a}", None),
+        ("A=${HOME:+a}", None),
+        ("A=${MISSING:-{a}}", None),
+        ("A=${HOME:-{a}}", None),
     ],
 )
-def test_references(text, value):
-    variables = chosen({".env": text}, MESH_DB_PORT="21100", HOME="/home")
-    assert (variables.values["A"], variables.notes) == (value, ())
-
-
-def test_a_reference_without_braces_stays_and_gets_a_note():
-    variables = chosen({".env": "A=$B/x\nB=1"})
-    assert variables.values["A"] == "$B/x"
-    assert variables.notes == ("$NAME stays as typed in A: to insert a variable, write ${NAME}",)
+def test_a_reference_is_expanded_or_its_variable_is_not_set(text, value, are_named):
+    variables = chosen(text, are_named=are_named)
+    assert (variables.values.get("A"), bool(variables.notes)) == (value, value is None)
 
 
 @pytest.mark.parametrize(
-    "line", ['DB="{"secret": 5}"', "DB='a'secret", 'export DB="secret', "DB: secret", r"DB=\$secret"]
+    ("typed", "value"),
+    [
+        ("'k9${x}Tq'", "k9${x}Tq"),
+        ("'${HOME}'", "${HOME}"),
+        ("pa$$word", "pa$$word"),
+        ("$(date)", "$(date)"),
+        ("a#b", "a#b"),
+        ("#fff", "#fff"),
+        ("`a`", "`a`"),
+        (r"C:\data", r"C:\data"),
+        (r'"a\nb"', "a\nb"),
+        (r"'a\\b'", r"a\b"),
+    ],
 )
+def test_only_a_named_file_sets_a_value_that_loaders_read_differently(typed, value):
+    variables = chosen("A=lower", f"A={typed}")
+    assert variables.values == {}
+    assert variables.notes[0].endswith(": A (loaders read the value differently)")
+    assert chosen(f"A={typed}", are_named=True) == Variables({"A": value}, ())
+
+
+@pytest.mark.parametrize("line", ['DB="{"secret": 5}"', "DB='a'secret", 'export DB="secret', "DB: secret"])
 def test_an_unreadable_line_is_skipped_and_still_hides_the_lower_value(line):
-    texts = {".env": "DB=development\nURL=${DB}", ".env.test": f"2FA=1\n\n{line}\nLAST=1"}
-    variables = chosen(texts, for_tests=True)
+    variables = chosen("DB=lower\nURL=${DB}", f"2FA=1\n\n{line}\nLAST=1")
     assert variables.values == {"2FA": "1", "LAST": "1"}
-    (note,) = variables.notes
-    assert note.startswith(".env.test:3: ")
-    assert "secret" not in note
+    assert variables.notes[0].startswith(".env.local:3: ")
+    assert "secret" not in "".join(variables.notes)
 
 
 @pytest.mark.parametrize(
     "text",
     [
         "".join(f"A{number}=${{A{number + 1}}}\n" for number in range(200)),
-        "".join(f"A{number}=x${{A{number + 1}}}${{A{number + 1}}}\n" for number in range(40)),
+        "A=" + "${B:-" * 2000,
+        "".join(f"A{number}=x${{A{number + 1}}}${{A{number + 1}}}\n" for number in range(40)) + "A40=x",
         f"A={'x' * 50_000}\n" + "".join(f"A{number}=${{A}}\n" for number in range(30)),
     ],
-    ids=["deep", "large", "many"],
+    ids=["deep", "nested", "large", "many"],
 )
 def test_references_are_bounded(text):
     with pytest.raises(ConfigError, match=r"^\.env:\d+: .*references"):
-        chosen({".env": text})
+        chosen(text)

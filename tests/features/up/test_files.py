@@ -10,6 +10,7 @@ import pytest
 from meshd.config.documents.directory import DirectoryStore
 from meshd.config.yaml.loader import Loader
 from meshd.errors import ConfigError, StartError
+from meshd.features.up.dotenv import Variables
 from meshd.features.up.files import MAX_FILE_SIZE, check_store, find_procfile, read_pipes, read_procfile, read_variables
 from meshd.features.up.procfile import Entry
 from meshd.features.up.project import Project
@@ -80,8 +81,61 @@ def test_the_procfile_for_development_comes_first():
     assert saved("Procfile.dev", b"") == find_procfile()
 
 
-def variables_of(*named: str):
-    return read_variables(Project({}, 0, 0, env_files=named, piped=read_pipes(named, lambda _: None)), {})
+def variables_of(*named: str, for_tests: bool = False):
+    project = Project({}, 0, 0, env_files=named, piped=read_pipes(named, lambda _: None))
+    return read_variables(project, {}, for_tests=for_tests)
+
+
+@pytest.mark.parametrize(
+    ("names", "winner"),
+    [
+        (".env", ".env"),
+        (".env .env.local", ".env.local"),
+        (".env .env.production .env.example .envrc", ".env"),
+        (".env .env.development", None),
+        (".env.local .env.development.local", None),
+        (".env .env.dev", None),
+        (".env .env.local .env.test", None),
+        (".env .env.testing", None),
+    ],
+)
+def test_which_file_applies(names, winner):
+    for name in names.split():
+        saved(name, f"A={name}".encode())
+    variables = variables_of()
+    assert variables.values == ({"A": winner} if winner else {})
+    assert (f"A (also in {name})" in "".join(variables.notes)) == (winner is None)
+    assert variables_of(for_tests=True) == Variables({}, ())
+
+
+@pytest.mark.parametrize("for_tests", [False, True])
+def test_named_files_apply_to_all_processes(for_tests):
+    for name in (".env", ".env.local", ".env.test", "ci"):
+        saved(name, f"A={name}".encode())
+    assert variables_of(".env", "ci", for_tests=for_tests) == Variables({"A": "ci"}, ())
+    assert variables_of(".env", "ci", ".env", for_tests=for_tests).values == {"A": ".env"}
+
+
+def test_the_command_hears_of_values_that_were_written_for_meshd():
+    saved(".env", b"A=1\nURL=${MESH_API_URL:-none}")
+    note = "the command gets no value from a file, so it must load URL itself"
+    assert variables_of(for_tests=True) == Variables({}, (note,))
+
+
+@pytest.mark.parametrize("save", [*SAVED.values(), lambda text: b"# caf\xe9 \0\n" + text.encode()])
+def test_a_file_for_tests_counts_however_it_is_saved(save):
+    saved(".env", b"A=1\nB=1\nC=1")
+    saved(".env.test", save("A=2\n# B=2\nexport C = 2\n"))
+    Path(".env.dev").mkdir()
+    assert variables_of().values == {"B": "1"}
+
+
+def test_no_variable_makes_laravel_read_another_file():
+    saved(".env", b"APP_ENV=local")
+    assert variables_of() == Variables({"APP_ENV": "local"}, ())
+    saved(".env.local", b"A=1")
+    variables = variables_of()
+    assert (variables.values, "APP_ENV" in variables.notes[0]) == ({"A": "1"}, True)
 
 
 @pytest.mark.parametrize("save", SAVED.values(), ids=SAVED)

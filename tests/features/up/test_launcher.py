@@ -187,7 +187,7 @@ def test_the_text_of_a_pipe_reaches_all_processes_but_no_file(tmp_path):
         assert up.run_meshd("restart", "web")[0] == 0
         until(lambda: up.text.count("got from-the-vault") == 2)
         assert "from-the-vault" in up.run_meshd("run", "--service", "job", "--", "printenv", "WORD")[1]
-        assert "from-the-vault" in up.run_meshd("up", "--", "printenv", "WORD")[1]
+        assert up.run_meshd("up", "--", "printenv", "WORD")[0] == 1
 
 
 def test_traffic_continues_while_the_launcher_is_suspended(tmp_path):
@@ -296,10 +296,9 @@ def test_a_second_checkout_does_not_start_on_the_store_of_the_first(tmp_path):
     )
     for project in (one, other):
         write_procfile(project, db=f"{sys.executable} {store}", release="touch migrated")
-    (other / ".env.test").write_text("URL=test:${DB_PORT}")
 
     def run_other() -> tuple[int, str]:
-        return finished(other, *UP, "--", "printenv", "URL")
+        return finished(other, *UP, "--", "printenv", "MESH_DB_PORT")
 
     with running_up(one) as first:
         first.wait_for(rf"db listens at 127.0.0.1:{port} \(plain TCP")
@@ -309,9 +308,9 @@ def test_a_second_checkout_does_not_start_on_the_store_of_the_first(tmp_path):
         code, text = run_other()
         assert (code, f"db needs port {port}, which belongs to db in {one}" in text) == (78, True), text
         assert not (other / "migrated").exists()
-        (other / ".env").write_text("DB_PORT=${MESH_DB_PORT}\nURL=development")
+        (other / ".env").write_text("DB_PORT=${MESH_DB_PORT}")
         code, text = run_other()
-        assert (code, bool(re.search(r"^test:\d+$", text, re.MULTILINE))) == (0, True), text
+        assert (code, bool(re.search(r"^\d+$", text, re.MULTILINE))) == (0, True), text
 
 
 def test_a_command_runs_against_the_mesh(tmp_path):
@@ -337,8 +336,8 @@ def test_a_command_and_a_second_instance_use_the_running_mesh(tmp_path):
     (tmp_path / ".env").write_text("GREETING=first\n")
     with running_up(tmp_path) as up:
         up.wait_for("web is at")
-        code, text = up.run_meshd("up", "--", "sh", "-c", "echo $GREETING; exit 7")
-        assert (code, text.split()[-1]) == (7, "first"), text
+        code, text = up.run_meshd("up", "--", "sh", "-c", "echo ${GREETING-unset}; exit 7")
+        assert (code, text.split()[-1]) == (7, "unset"), text
         assert up.run_meshd("up", "-e", ".env", "--", "true")[0] == 78
         with running(
             tmp_path, *["run", "--service", "web", "--upstream", "auto", "sh", "-c"], f"GREETING=second {SERVER} $PORT"

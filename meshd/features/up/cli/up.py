@@ -33,9 +33,9 @@ def up(
             "--env-file",
             "-e",
             metavar="FILE",
-            help="A file with their environment variables (repeatable; a later one takes precedence, and the shell "
-            "comes first).",
-            show_default=".env, .env.local and those for development or tests",
+            help="A file with environment variables for the processes and the command (repeatable; a later one takes "
+            "precedence, and the shell comes first).",
+            show_default=".env and .env.local, but none for the command",
         ),
     ] = None,
     except_: Annotated[
