@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import hashlib
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
 import attrs
@@ -26,7 +26,15 @@ from meshd.features.docker.capture.containers import (
 )
 from meshd.features.docker.capture.messages import PROXY_PORTS
 from meshd.features.docker.capture.problems import READY_SERVICE
-from meshd.features.docker.compose.project import Network, PortRange, Project, Service, join_ranges, parse_ports
+from meshd.features.docker.compose.project import (
+    Network,
+    PortRange,
+    Project,
+    Service,
+    has_udp_port,
+    join_ranges,
+    parse_ports,
+)
 from meshd.features.docker.compose.tcp import ALL_PORTS, find_calls
 from meshd.features.docker.compose.udp import DNS, find_flows, services_by_host, udp_ports
 from meshd.protocol.messages.docker import MAX_PERMISSIVE_PORTS, PERMISSIVE_PORTS
@@ -40,6 +48,11 @@ TOO_MANY_PORTS: Final = (
     f"publishes more than {MAX_PERMISSIVE_PORTS} ports, so STRICT refuses external clients: "
     "give it a PeerAuthentication with the mode PERMISSIVE"
 )
+MAY_ROUTE: Final = (
+    "is allowed to change its routes, and gets a sidecar, which breaks a VPN or a router: "
+    f'if it is one, give it the label {INJECT}: "false"'
+)
+_DNS_AND_DHCP: Final = (53, 67, 547)
 
 
 class Exemption(NamedTuple):
@@ -67,7 +80,8 @@ def make_override(project: Project) -> Override:
     """
     services = [each for each in project.services.values() if ROLE not in each.labels and each.name != READY_SERVICE]
     owners = _find_network_owners(project)
-    outside = {each.name: reason for each in services if (reason := _reason_outside(each, owners[each.name]))}
+    shared = {owner.name for name, owner in owners.items() if owner and owner.name != name}
+    outside = {each.name: reason for each in services if (reason := _reason_outside(each, owners[each.name], shared))}
     members = {each.name: each for each in services if each.name not in outside and owners[each.name] is each}
     exemptions: defaultdict[str, list[Exemption]] = defaultdict(list)
     for service, exemption in _find_exemptions(project):
@@ -92,6 +106,7 @@ def make_override(project: Project) -> Override:
     lines += _network_lines(project.networks, sorted({name for each in members.values() for name in each.networks}))
     warnings = [f"{name} stays outside the mesh: {reason}" for name, reason in outside.items()]
     warnings += [f"{name} {TOO_MANY_PORTS}" for name, each in members.items() if _has_too_many_ports(each)]
+    warnings += [f"{name} {MAY_ROUTE}" for name, each in members.items() if _may_be_router(each)]
     opened = {name for name in members if _opens_all_ports(exemptions[name])}
     warnings += [
         f"{name} accepts callers without mutual TLS at {'all ports' if name in opened else each.ports}: {each.reason}"
@@ -117,12 +132,18 @@ def _find_network_owners(project: Project) -> dict[str, Service | None]:
     return owners
 
 
-def _reason_outside(service: Service, owner: Service | None) -> str:
-    """Why a service gets no sidecar, or ""."""
+def _may_be_router(service: Service) -> bool:
+    """Whether the project does not show why a service may change its routes, and its user has not decided."""
+    is_explained = has_udp_port((*service.published, *service.exposed), _DNS_AND_DHCP)
+    return service.may_route and not is_explained and not containers.is_labelled(service.labels)
+
+
+def _reason_outside(service: Service, owner: Service | None, shared: Container[str]) -> str:
+    """Why a service gets no sidecar, or "". ``shared``: the services whose network others use."""
     if owner is None:
         return "it uses the network of a container outside this project, which needs the label instead"
     if owner is not service:
-        return f"it uses the network of {owner.name}" if _reason_outside(owner, owner) else ""
+        return f"it uses the network of {owner.name}" if _reason_outside(owner, owner, shared) else ""
     if service.has_provider or service.network_mode == "none":
         return "it has no container" if service.has_provider else "it has no network"
     ports = (each for each in (*service.published, *service.exposed) if each.protocol == "tcp")
@@ -132,7 +153,8 @@ def _reason_outside(service: Service, owner: Service | None) -> str:
         "it uses the host network": service.network_mode == "host",
         f"its label {INJECT} says so": INJECT in service.labels and not is_chosen,
         "its runtime bypasses a sidecar": any(each in service.runtime for each in SANDBOX_RUNTIMES),
-        "it forwards packets, as a VPN does": service.is_router and not is_chosen,
+        f"it has {service.routing_sign}, so it forwards packets, as a VPN does": service.routing_sign and not is_chosen,
+        "it may change the routes of other services, as a VPN does": service.name in shared and _may_be_router(service),
         f"a sidecar needs its ports from {PROXY_PORTS[0]} to {PROXY_PORTS[-1]}": not is_chosen
         and any(each.first <= PROXY_PORTS[-1] and each.last >= PROXY_PORTS[0] for each in ports),
     }

@@ -7,7 +7,7 @@ The input contains passwords, so an error names a field and never quotes its val
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 import attrs
@@ -19,7 +19,12 @@ from meshd.text import printable
 USAGE: Final = "run `docker compose config | meshd compose`, and give `docker run` the flag -i"
 _PORT_RANGE: Final = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?(?:/(tcp|udp|sctp))?")
 _FORWARDING_SYSCTL: Final = re.compile(r"net\.ipv[46]\.(?:ip_forward|conf\.[^.]+\.(?:forwarding|src_valid_mark))")
-_VPN_IMAGE: Final = re.compile(r"vpn|gluetun|wireguard|tailscale|zerotier|netbird")
+_TUN_DEVICE: Final = re.compile(r"/dev/net(?:/tun|/?$)|c 10:200 ")
+"""As a device, a volume or a cgroup rule."""
+_VPN_PORTS: Final = (500, 1194, 1701, 4500, 9993, 41641, 51820)
+"""The UDP ports of IPsec, OpenVPN, L2TP, ZeroTier, Tailscale and WireGuard."""
+_VPN_SETTING: Final = re.compile(r"(?im)vpn|wireguard|tailscale|zerotier|netbird|ipsec|^(?:WG|TS|NB)_")
+"""In the name of a variable, a mounted path or the command."""
 
 
 class PortRange(NamedTuple):
@@ -53,8 +58,10 @@ class Service:
     environment: Mapping[str, str] = attrs.field(repr=False)
     command: str = attrs.field(repr=False)
     """With its entrypoint."""
-    is_router: bool
-    """Whether it forwards packets, as a VPN does."""
+    may_route: bool
+    """Whether it is allowed to change its routes."""
+    routing_sign: str
+    """The setting that shows that it forwards packets, as a VPN does; "" if there is none."""
     has_provider: bool
     """Whether another program runs it, without a container."""
 
@@ -119,6 +126,9 @@ def _read_service(name: str, value: object) -> Service:
         attachment = _mapping(each, f"{path}.networks")
         hosts.update(map(_text, (*_items(attachment.get("aliases")), attachment.get("ipv4_address"))))
         hosts.add(_text(attachment.get("ipv6_address")))
+    published = tuple(_container_ports(items("ports"), f"{path}.ports"))
+    exposed = tuple(_container_ports(items("expose"), f"{path}.expose"))
+    may_route = plain.get("privileged") is True or not _capabilities(plain).isdisjoint({"NET_ADMIN", "ALL"})
     return Service(
         name=name,
         labels=pairs("labels"),
@@ -127,27 +137,54 @@ def _read_service(name: str, value: object) -> Service:
         networks=frozenset(() if mode else map(_text, items("networks") or ["default"])),
         container_name=_text(plain.get("container_name")),
         hosts=frozenset(each.lower() for each in hosts if each),
-        published=tuple(_container_ports(items("ports"), f"{path}.ports")),
-        exposed=tuple(_container_ports(items("expose"), f"{path}.expose")),
+        published=published,
+        exposed=exposed,
         name_servers=tuple(map(_text, items("dns"))),
         dependencies=tuple(_text(each).partition(":")[0] for each in (*items("depends_on"), *items("links"))),
         environment=pairs("environment"),
         command=" ".join(map(_text, (*items("entrypoint"), *items("command")))),
-        is_router=_is_router(plain),
+        may_route=may_route,
+        routing_sign=_routing_sign(plain, (*published, *exposed), may_route=may_route),
         has_provider="provider" in plain,
     )
 
 
-def _is_router(plain: Mapping[str, Any]) -> bool:
-    devices = (each.get("source") if isinstance(each, dict) else each for each in _items(plain.get("devices")))
-    sysctls = (name for name, value in _pairs(plain.get("sysctls")).items() if value == "1")
-    # Some images create the device themselves. The capability alone proves nothing, because DHCP servers have it, too.
-    may_route = plain.get("privileged") is True or "NET_ADMIN" in _text(plain.get("cap_add")).upper()
-    return (
-        any(_text(each).startswith("/dev/net/tun") for each in devices)
-        or any(map(_FORWARDING_SYSCTL.fullmatch, sysctls))
-        or (may_route and _VPN_IMAGE.search(_text(plain.get("image"))) is not None)
-    )
+def _capabilities(plain: Mapping[str, Any]) -> set[str]:
+    return {_text(each).upper().removeprefix("CAP_") for each in _items(plain.get("cap_add"))}
+
+
+def _routing_sign(plain: Mapping[str, Any], ports: Iterable[PortRange], *, may_route: bool) -> str:
+    paths = [*_container_paths(plain.get("devices")), *_container_paths(plain.get("volumes"))]
+    if any(_TUN_DEVICE.match(_text(each)) for each in (*paths, *_items(plain.get("device_cgroup_rules")))):
+        return "the device /dev/net/tun"
+    if any(value == "1" and _FORWARDING_SYSCTL.fullmatch(name) for name, value in _pairs(plain.get("sysctls")).items()):
+        return "a forwarding sysctl"
+    # Some images create the device themselves. The permission alone proves nothing, because DHCP servers have it, too.
+    if not may_route:
+        return ""
+    if "SYS_MODULE" in _capabilities(plain) or any(each.rstrip("/").endswith("/lib/modules") for each in paths):
+        return "NET_ADMIN and kernel modules"
+    if has_udp_port(ports, _VPN_PORTS):
+        return "NET_ADMIN and the UDP port of a VPN"
+    command = (*_items(plain.get("entrypoint")), *_items(plain.get("command")))
+    settings = "\n".join(map(_text, (*_pairs(plain.get("environment")), *paths, *command)))
+    return "NET_ADMIN and the settings of a VPN" if _VPN_SETTING.search(settings) else ""
+
+
+def _container_paths(mounts: object) -> Iterator[str]:
+    """The paths of devices or volumes inside the container."""
+    for each in _items(mounts):
+        if isinstance(each, dict):
+            yield _text(each.get("target") or each.get("source"))
+        else:
+            source, _, rest = _text(each).partition(":")
+            # A device can have permissions without a target, as in /dev/net/tun:rwm.
+            yield rest.partition(":")[0] if rest.startswith("/") else source
+
+
+def has_udp_port(ports: Iterable[PortRange], numbers: Sequence[int]) -> bool:
+    """Whether the ranges include one of these UDP ports."""
+    return any(each.protocol == "udp" and each.first <= number <= each.last for each in ports for number in numbers)
 
 
 def _read_network(value: object, path: str) -> Network:

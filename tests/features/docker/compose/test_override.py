@@ -101,8 +101,15 @@ def test_an_update_changes_only_the_changed_services():
         ({"provider": {"type": "model"}}, "no container"),
         ({"runtime": "runsc"}, "runtime"),
         ({"sysctls": ["net.ipv4.conf.all.src_valid_mark=1"]}, "VPN"),
-        ({"image": "example/openvpn", "cap_add": ["net_admin"]}, "VPN"),
-        ({"image": "example/ipsec-vpn", "privileged": True}, "VPN"),
+        ({"volumes": [{"type": "bind", "source": "/dev/net/tun", "target": "/dev/net/tun"}]}, "the device"),
+        ({"devices": ["/dev/net/tun:rwm"]}, "the device"),
+        ({"device_cgroup_rules": ["c 10:200 rwm"]}, "the device"),
+        ({"cap_add": ["NET_ADMIN", "CAP_SYS_MODULE"]}, "kernel modules"),
+        ({"privileged": True, "volumes": ["/lib/modules:/lib/modules:ro"]}, "kernel modules"),
+        ({"cap_add": ["net_admin"], "ports": ["443:51820/udp", "53/udp"]}, "UDP port of a VPN"),
+        ({"cap_add": ["ALL"], "environment": {"TS_AUTHKEY": "x"}}, "settings of a VPN"),
+        ({"cap_add": ["NET_ADMIN"], "volumes": ["data:/etc/openvpn"]}, "settings of a VPN"),
+        ({"cap_add": ["NET_ADMIN"]}, "routes of other services"),
         ({"ports": ["14990-15000"]}, "15000 to 15090"),
     ],
 )
@@ -129,6 +136,23 @@ def test_a_service_that_cannot_have_a_sidecar_stays_outside_with_a_reason(servic
 )
 def test_a_service_that_only_resembles_an_unsupported_one_gets_the_label(service):
     assert values_of(INJECT, {"a": service}) == {"a": "true"}
+
+
+@pytest.mark.parametrize(
+    ("service", "warns"),
+    [
+        ({"cap_add": ["NET_ADMIN"]}, True),
+        ({"privileged": True, "volumes": ["/home/vpn/data:/data"]}, True),
+        ({"cap_add": ["NET_ADMIN"], "ports": ["53:53/udp"]}, False),
+        ({"cap_add": ["NET_ADMIN"], "labels": {INJECT: "true"}}, False),
+        ({"ports": ["51820/udp"], "environment": {"VPN_URL": "x"}}, False),
+    ],
+)
+def test_the_name_of_an_image_decides_nothing(service, warns):
+    images = ("shop", "example/wireguard", "openvpn:2", "example/wg-easy")
+    (override,) = {override_of({"a": service | {"image": image}}) for image in images}
+    assert f'{INJECT}: "true"' in override.text
+    assert ["breaks a VPN" in each for each in override.warnings] == [True] * warns
 
 
 def test_the_owner_of_a_shared_network_gets_the_exceptions():
