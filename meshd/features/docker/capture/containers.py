@@ -76,6 +76,8 @@ DEFAULT_STOP_TIMEOUT: Final = 10
 """Source: ``docker stop``."""
 MAX_RANGE_SIZE: Final = MAX_PERMISSIVE_PORTS
 """Of a range of TCP ports in a label. Each port has rules of its own."""
+MAX_HEALTH_OUTPUT_SIZE: Final = 4096
+"""Docker keeps the first bytes that a health check prints, and appends "..." (``daemon/health.go`` of moby)."""
 MAX_QUOTE_LENGTH: Final = MAX_PROBLEM_LENGTH - 70
 """Of a text from Docker or a health check. The rest is for the sentence around it."""
 HTTP_PORT: Final = 80
@@ -402,7 +404,13 @@ def _health_failure(state: Mapping[str, Any], config: Mapping[str, Any]) -> str:
     checks = _set_fields(state.get("Health")).get("Log")
     if not checks or not (code := checks[-1].get("ExitCode")):
         return ""
-    output = _quote(checks[-1].get("Output") or "", config)
+    output = checks[-1].get("Output") or ""
+    if output.endswith("...") and len(output.encode(errors="replace")) > MAX_HEALTH_OUTPUT_SIZE:
+        # The error is usually in the lost part, and the last word may be the beginning of a secret.
+        beginning = _masked_line(output, config).rpartition(" ")[0][:60]
+        output = f"{beginning} ... (Docker has dropped the end of the output: make the check print only its error)"
+    else:
+        output = _quote(output, config)
     # With a negative code, the output is Docker's own: the command could not start, or took too long.
     return output if code < 0 else f"exit code {code}: {output or 'no output'}"
 
@@ -411,11 +419,15 @@ def _quote(output: str, config: Mapping[str, Any]) -> str:
     """Output from a container as one line without secrets. Programs print their error last, so the end stays."""
     if not output:
         return ""
-    environment = dict(each.partition("=")[::2] for each in config.get("Env", ()))
-    line = mask_unprintable(" ".join(mask_output(output, environment).split()))
+    line = _masked_line(output, config)
     # The runtime wraps its reason in the names of all its layers.
     line = re.sub(r"^(failed to create|OCI runtime) .*?(starting|start) container process( caused)?: ", "", line)
     return line if len(line) <= MAX_QUOTE_LENGTH else f"{line[:60]} ... {line[65 - MAX_QUOTE_LENGTH :]}"
+
+
+def _masked_line(output: str, config: Mapping[str, Any]) -> str:
+    environment = dict(each.partition("=")[::2] for each in config.get("Env", ()))
+    return mask_unprintable(" ".join(mask_output(output, environment).split()))
 
 
 def _link_local_addresses(endpoints: Iterable[Mapping[str, Any]]) -> Iterator[str]:

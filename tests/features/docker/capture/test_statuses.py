@@ -61,6 +61,15 @@ def health(status, code, output):
             "its health check has never succeeded: Health check exceeded timeout (1s)",
         ),
         (
+            health("unhealthy", 1, "<html>".ljust(4084) + " hunter2hunt..."),
+            0,
+            "unhealthy",
+            (
+                "its health check fails: exit code 1: <html> ... "
+                "(Docker has dropped the end of the output: make the check print only its error)"
+            ),
+        ),
+        (
             health("unhealthy", 127, "/bin/sh: curl: not found\n"),
             0,
             "unhealthy",
