@@ -72,7 +72,7 @@ LOOPBACK = "127.0.0.1"
 _BLACK_HOLE: Final = TcpProxy.to(names.BLACK_HOLE)
 _NOT_FOR_WAYPOINT: Final = "not-served-by-waypoint"
 
-_REGISTRY_DOMAINS: Final = (".service.consul", ".service.nomad")
+_REGISTRY_DOMAINS: Final = (".service.consul", ".port.consul", ".service.nomad")
 """The domains of the ServiceEntries that meshd creates for a registry. No user has asked for a whole port there."""
 
 

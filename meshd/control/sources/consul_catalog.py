@@ -20,12 +20,15 @@ from meshd.control.sources.instances import (
     CONSUL,
     MAX_INSTANCES,
     MAX_SERVICES,
+    NAMED_PORT,
+    PROTOCOL,
     Instance,
     expect_type,
     get_member,
     service_documents,
 )
 from meshd.errors import ConfigError
+from meshd.grouping import grouped
 from meshd.text import parse_json
 from meshd.units import SECONDS
 
@@ -110,12 +113,14 @@ def _parse_instance(entry: Mapping[str, Any]) -> Instance:
     states = {get_member(each, "Status", str) for each in checks}
     critical = [each for each in checks if get_member(each, "Status", str) == "critical"]
     weights = get_member(service, "Weights", dict)
+    ports = [expect_type(dict, each, "a port") for each in get_member(service, "Ports", list)]
+    default_port = next((get_member(each, "Port", int) for each in ports if get_member(each, "Default", bool)), 0)
     return Instance(
         service=get_member(service, "Service", str),
         id=get_member(service, "ID", str),
         node=get_member(node, "Node", str),
         address=get_member(service, "Address", str) or get_member(node, "Address", str),
-        port=get_member(service, "Port", int),
+        port=get_member(service, "Port", int) or default_port,
         datacenter=get_member(node, "Datacenter", str),
         tags=tuple(expect_type(str, each, "a tag") for each in get_member(service, "Tags", list)),
         meta=tuple(
@@ -124,6 +129,7 @@ def _parse_instance(entry: Mapping[str, Any]) -> Instance:
         weight=max(1, get_member(weights, "Warning" if "warning" in states else "Passing", int)),
         kind=get_member(service, "Kind", str),
         problem=_check_problem(critical[0]) if critical else "",
+        named_ports=tuple((get_member(each, "Name", str), get_member(each, "Port", int)) for each in ports),
     )
 
 
@@ -133,16 +139,26 @@ def _check_problem(check: Mapping[str, Any]) -> str:
 
 
 def documents_of(place: str, instances: tuple[Instance, ...]) -> tuple[Document, ...]:
-    """Return the resources of one service.
+    """Return the resources of one service, and of its named ports.
 
     Args:
         place: The catalog's location for messages: the beginning of every resource's origin.
         instances: All instances of the service. Without instances nothing is known about the service, so there are no
             resources.
     """
-    return service_documents(
-        CONSUL, place, [each for each in instances if not each.kind and each.service != CONSUL_SERVICE]
+    applications = [each for each in instances if not each.kind and each.service != CONSUL_SERVICE]
+    by_port = grouped(
+        (name.lower(), _at_port(each, name.lower(), port)) for each in applications for name, port in each.named_ports
     )
+    services = (applications, *by_port.values())
+    return tuple(document for each in services for document in service_documents(CONSUL, place, each))
+
+
+def _at_port(instance: Instance, name: str, port: int) -> Instance:
+    """Return a named port as the instance of another service."""
+    meta = tuple(each for each in instance.meta if each[0] != PROTOCOL or port == instance.port)
+    suffix = NAMED_PORT + name
+    return attrs.evolve(instance, service=instance.service + suffix, id=instance.id + suffix, port=port, meta=meta)
 
 
 @attrs.frozen

@@ -32,6 +32,8 @@ MAX_INSTANCES: Final = 20_000
 T = TypeVar("T")
 
 PROTOCOL, EXTERNAL = "protocol", "external"
+NAMED_PORT: Final = ".port-"
+"""Joins the names of a service and of one of its ports to the name of that port's own service."""
 LONG_POLLS_KEY: Final = "meshd-long-polls"
 """The metadata for the annotation ``meshd.dev/long-polls``. Consul allows no dot or slash in a key."""
 SUPPRESSION: Final = Map({"galley.istio.io/analyze-suppress": "IST0134"})
@@ -47,8 +49,9 @@ class Registry:
     label: str
 
     def host_of(self, service: str) -> str:
-        """Return the host name of a service in the mesh."""
-        return f"{service.lower()}.service.{self.name}"
+        """Return the host name of a service in the mesh. It is the same as in Consul's DNS."""
+        name, _, port = service.lower().partition(NAMED_PORT)
+        return f"{name}.service.{port}.port.{self.name}" if port else f"{name}.service.{self.name}"
 
 
 CONSUL: Final = Registry("consul", "meshd.dev/consul-service")
@@ -75,6 +78,8 @@ class Instance:
     """The type of a special instance, such as Consul's own proxies; "" for an application."""
     problem: str = ""
     """The critical check; "" if the instance may receive requests."""
+    named_ports: tuple[tuple[str, int], ...] = ()
+    """All ports of an instance with several. ``port`` is its default one."""
 
 
 def expect_type(kind: type[T], value: Any, expected: str) -> T:

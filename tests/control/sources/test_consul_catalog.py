@@ -37,6 +37,18 @@ def addresses(documents: tuple[Document, ...], host: str = HOST) -> dict[int, li
     return {port: [(each.host, each.port) for each in found] for port, found in backends(documents, host).items()}
 
 
+def test_each_named_port_is_a_service_and_the_default_one_is_the_main_service() -> None:
+    def entry(number: int) -> dict[str, Any]:
+        ports = [{"Name": "Metrics", "Port": 9100 + number}, {"Name": "api", "Port": 9080, "Default": True}]
+        service = {"Service": "reviews", "ID": f"r{number}", "Port": 0, "Ports": ports, "Meta": {"protocol": "tcp"}}
+        return {"Node": {"Node": "here", "Address": f"10.0.0.{number}", "Datacenter": "dc1"}, "Service": service}
+
+    documents = documents_of(PLACE, read_instances(json.dumps([entry(1), entry(2)]).encode()))
+    assert addresses(documents) == {9080: [("10.0.0.1", 9080), ("10.0.0.2", 9080)]}
+    assert addresses(documents, "reviews.service.api.port.consul") == addresses(documents)
+    assert addresses(documents, "reviews.service.metrics.port.consul")[80] == [("10.0.0.1", 9101), ("10.0.0.2", 9102)]
+
+
 def test_a_recorded_service() -> None:
     documents = documents_of(PLACE, read_instances(RECORDED_REVIEWS))
     assert addresses(documents) == {
