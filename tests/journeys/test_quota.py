@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import json
 import re
 from typing import Any
 
 import pytest
-import yaml
 
 from meshd.testing import Mesh, respond
 from tests.journeys.bookinfo import add_reviews, statuses
@@ -133,9 +131,9 @@ async def test_the_how_to(mesh: Mesh) -> None:
 
 
 async def test_the_example_counts_only_requests_for_the_api(mesh: Mesh) -> None:
-    plans = example(PAGE, "kind: Quota").replace("amount: 10000", "amount: 10") + "  costHeader: x-cost\n"
-    rules = yaml.safe_load(example(PAGE, 'x-cost: "0"'))
-    mesh.apply(ingress_routes("api.example.com", *map(json.dumps, rules)), plans)
+    scope = "  to: [{operation: {paths: [/api/*]}}]\n"
+    plans = example(PAGE, "kind: Quota").replace("amount: 10000", "amount: 10") + scope
+    mesh.apply(ingress_routes("api.example.com", "{route: [{destination: {host: api}}]}"), plans)
     mesh.service("api")
     mesh.gateway("istio-ingressgateway")
 
@@ -145,6 +143,7 @@ async def test_the_example_counts_only_requests_for_the_api(mesh: Mesh) -> None:
 
     assert await seen("/index.html", 20) == [200] * 20
     assert await seen("/api/orders", 12) == [200] * 10 + [429] * 2
+    assert await seen("//API/orders", 1) + await seen("/index.html", 1) == [429, 200]
 
 
 SHARED_LIMITS = {

@@ -219,10 +219,11 @@ async def test_a_sidecar_covers_all_names_of_its_service(nursery, autojump_clock
     assert await proxy.status(host="10.0.0.2") == status
 
 
-async def test_a_rate_limit_counts_all_spellings(nursery, autojump_clock):
-    proxy = await start_proxy(
-        nursery, resource("RateLimit", f"limits: [{{requests: 1, per: hour, {to('paths: [/in]')}}}]")
-    )
+@pytest.mark.parametrize(
+    ("kind", "spec"), [("RateLimit", "limits: [{requests: 1, per: hour, %s}]"), ("Quota", "amount: 1, per: hour, %s")]
+)
+async def test_a_limit_counts_all_spellings(nursery, autojump_clock, kind, spec):
+    proxy = await start_proxy(nursery, resource(kind, spec % to("paths: [/in]")))
     paths = ("/in", "/out", "/IN/", "//in", "/in;x", "/x/..%2Fin")
     assert [await proxy.status(each) for each in paths] == [200, 200, 429, 429, 429, 429]
 

@@ -23,12 +23,13 @@ spec:
           spec:
             description: 'An amount for each consumer and period. All proxies of the mesh count together. `by` names attributes
               of requests, as in a RateLimit: each combination of their values is one consumer. Without `by`, all requests
-              share the amount. A period begins at midnight in `timeZone` (by default UTC); a week begins on Monday. A request
-              uses `cost` of the amount. With `costHeader`, it uses the number that the application sends in this response
-              header. If the control plane does not answer, each proxy accepts requests up to the amount that was left, or
-              the whole amount for a consumer that it does not know, and reports them later. With `failureModeDeny`, the proxies
-              answer such requests with 503. The control plane counts, unless `redis` names a Redis server as `HOST:PORT`.
-              With `quotaHeaders`, every response contains the remaining amount, not only a rejection.'
+              share the amount. `from`, `to` and `when` are those of an AuthorizationPolicy''s rule: the quota applies only
+              to requests that match them. A period begins at midnight in `timeZone` (by default UTC); a week begins on Monday.
+              A request uses `cost` of the amount. With `costHeader`, it uses the number that the application sends in this
+              response header. If the control plane does not answer, each proxy accepts requests up to the amount that was
+              left, or the whole amount for a consumer that it does not know, and reports them later. With `failureModeDeny`,
+              the proxies answer such requests with 503. The control plane counts, unless `redis` names a Redis server as
+              `HOST:PORT`. With `quotaHeaders`, every response contains the remaining amount, not only a rejection.'
             type: object
             x-kubernetes-preserve-unknown-fields: true
             properties:
@@ -73,6 +74,168 @@ spec:
               failureModeDeny: {type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
               quotaHeaders: {type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
               redis: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+              from:
+                description: One alternative of `from`.
+                type: array
+                items:
+                  type: object
+                  x-kubernetes-preserve-unknown-fields: true
+                  properties:
+                    source:
+                      description: A condition on the caller. All non-empty fields must match; a field matches if one of its
+                        values does.
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
+                      properties:
+                        principals:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                        notPrincipals:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                        requestPrincipals:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                        notRequestPrincipals:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                        namespaces:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                        notNamespaces:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                        serviceAccounts:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                        notServiceAccounts:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                        ipBlocks:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                        notIpBlocks:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                        remoteIpBlocks:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                        notRemoteIpBlocks:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                        trustDomains:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                        notTrustDomains:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                      nullable: true
+                x-kubernetes-preserve-unknown-fields: true
+                nullable: true
+              to:
+                description: One alternative of `to`.
+                type: array
+                items:
+                  type: object
+                  x-kubernetes-preserve-unknown-fields: true
+                  properties:
+                    operation:
+                      description: A condition on the request, evaluated as in `Source`.
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
+                      properties:
+                        hosts:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                        notHosts:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                        ports:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                        notPorts:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                        methods:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                        notMethods:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                        paths:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                        notPaths:
+                          type: array
+                          items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          x-kubernetes-preserve-unknown-fields: true
+                          nullable: true
+                      nullable: true
+                x-kubernetes-preserve-unknown-fields: true
+                nullable: true
+              when:
+                description: The allowed or the forbidden values of an attribute.
+                type: array
+                items:
+                  type: object
+                  x-kubernetes-preserve-unknown-fields: true
+                  properties:
+                    key: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                    values:
+                      type: array
+                      items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                      x-kubernetes-preserve-unknown-fields: true
+                      nullable: true
+                    notValues:
+                      type: array
+                      items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                      x-kubernetes-preserve-unknown-fields: true
+                      nullable: true
+                  required: [key]
+                x-kubernetes-preserve-unknown-fields: true
+                nullable: true
             required: [amount, per]
           status: {type: object, x-kubernetes-preserve-unknown-fields: true}
     subresources:

@@ -29,6 +29,7 @@ from meshd.protocol.snapshot.filters import (
     CredentialRemoval,
     ExternalAuthorization,
     Password,
+    Quota,
     RateLimitService,
     RoutePasswords,
     Scoped,
@@ -331,6 +332,8 @@ def effects_of(part: Any, resources: Collection[str]) -> Iterator[Effect]:
         case TokenRules():
             # The compiler merges all these resources into one filter.
             yield from (Effect(resource) for resource in resources if resource.startswith("RequestAuthentication "))
+        case Quota():
+            yield from _alternatives(part.allowance.name, part.only or ALL_TRAFFIC, Matching.LIMIT)
         case RateLimitService():
             for descriptor in part.descriptors:
                 yield from _alternatives(part.resource, descriptor.only or ALL_TRAFFIC, Matching.LIMIT)

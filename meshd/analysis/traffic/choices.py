@@ -311,7 +311,8 @@ def _limit_choices(specification: filters.FilterSpec) -> Iterator[Choice]:
             if not quota.dry_run:
                 settings = (quota.by, quota.cost_header, allowance.period)
                 amounts = (allowance.amount / max(1, quota.cost), allowance.per_second)
-                yield _always(Check("the usage of each consumer", settings, allowance.name, amounts))
+                check = Check("the usage of each consumer", settings, allowance.name, amounts)
+                yield from _within(quota.only, [_always(check)])
     elif isinstance(specification, filters.LocalRateLimit) and specification.enforced.per_million:
         for bucket in specification.buckets:
             amounts = (bucket.max_tokens, bucket.tokens_per_fill / (bucket.seconds or 1))

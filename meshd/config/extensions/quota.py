@@ -10,8 +10,10 @@ import attrs
 
 from meshd.config.extensions.abc import CompiledFilters, Compiler, Extension
 from meshd.config.extensions.rate_limit import validate_attributes, validate_redis
+from meshd.config.extensions.scope import check_scope, scope_of
 from meshd.config.kinds.fields import PolicyTargetReference, UInt32, WorkloadSelector
 from meshd.config.kinds.problems import Problem, error
+from meshd.config.kinds.security import Condition, From, To
 from meshd.config.model.resource import NamedResource
 from meshd.config.validation import fields
 from meshd.config.validation.security import check_dry_run_value
@@ -36,6 +38,9 @@ class Quota:
 
     ``by`` names attributes of requests, as in a RateLimit: each combination of their values is one consumer. Without
     ``by``, all requests share the amount.
+
+    ``from``, ``to`` and ``when`` are those of an AuthorizationPolicy's rule: the quota applies only to requests that
+    match them.
 
     A period begins at midnight in ``timeZone`` (by default UTC); a week begins on Monday.
 
@@ -62,6 +67,9 @@ class Quota:
     failureModeDeny: bool = False
     quotaHeaders: bool = False
     redis: str = ""
+    from_: tuple[From, ...] = ()
+    to: tuple[To, ...] = ()
+    when: tuple[Condition, ...] = ()
 
 
 # Validation.
@@ -85,18 +93,20 @@ def _validate(document: Document) -> Iterator[Problem]:
         yield error((*path, "costHeader"), f'"{policy.costHeader}" is not a valid header name; use for example x-cost')
     yield from validate_redis(policy.redis, (*path, "redis"))
     yield from fields.check_with(zone_of, policy.timeZone, (*path, "timeZone"))
+    yield from check_scope(document)
     yield from check_dry_run_value(document)
 
 
 # Compilation.
 
 
-def _compile(policies: Sequence[NamedResource[Quota]], _compiler: Compiler) -> CompiledFilters:
-    return CompiledFilters(http=(filters.Quotas(tuple(map(compile_quota, policies))),))
+def _compile(policies: Sequence[NamedResource[Quota]], compiler: Compiler) -> CompiledFilters:
+    quotas = (attrs.evolve(compile_quota(each), only=compiler.rule(each, scope_of(each.resource))) for each in policies)
+    return CompiledFilters(http=(filters.Quotas(tuple(quotas)),))
 
 
 def compile_quota(policy: NamedResource[Quota]) -> filters.Quota:
-    """The quota of one resource, for proxies and for the control plane that counts it."""
+    """The quota of one resource without its scope, for proxies and for the control plane that counts it."""
     spec = policy.resource
     return filters.Quota(
         Allowance(str(policy), spec.amount, period=spec.per.value, time_zone=spec.timeZone),

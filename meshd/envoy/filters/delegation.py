@@ -217,6 +217,8 @@ def scopes_of(delegated: Delegated) -> list[AuthorizationRule] | None:
     for spec in delegated.filters:
         if isinstance(spec, RateLimits):
             rules += [limit.only for limit in spec.limits]
+        elif isinstance(spec, Quotas):
+            rules += [quota.only for quota in spec.quotas]
         elif isinstance(spec, CredentialRemoval):
             rules += [rule for rule, _ in spec.sites]
         elif not isinstance(spec, RoutePasswords | HttpsRedirect):

@@ -14,15 +14,17 @@ import trio
 
 from meshd.errors import ResponseFlag
 from meshd.masking import MASK, is_secret_attribute
+from meshd.policy.authz.rules import compile_scope
 from meshd.policy.context import FilterContext, filter_step
 from meshd.policy.limits.attributes import reader_of
 from meshd.policy.limits.filter import NO_RETRY_HEADER, RESOURCE_EXHAUSTED
+from meshd.policy.limits.index import compile_limit_selector
 from meshd.policy.limits.leases.client import Demand, LeaseClient, open_lease_client, wait_for_leases
 from meshd.policy.limits.leases.ledger import HeldLease
 from meshd.policy.limits.metrics import policy_name
 from meshd.protocol.messages.quota import SEPARATOR, consumer_name, period_at
 from meshd.protocol.snapshot.filters import Quota, Quotas
-from meshd.protocol.snapshot.matches import Recorder
+from meshd.protocol.snapshot.matches import Recorder, Step
 from meshd.request.exchange import Exchange, Next, ReadsResponse, Reply, Response
 
 RETRY_AFTER: Final = 5
@@ -45,6 +47,7 @@ class CompiledQuota:
         """
         self.quota = quota
         self.name = quota.allowance.name
+        self.scope = None if quota.only is None else compile_scope(quota.only, self.name, 0)
         self._readers = tuple(reader_of(attribute) for attribute in quota.by)
         self._cost_header = quota.cost_header.encode()
         self._lease_client: LeaseClient = open_lease_client(quota.allowance, quota.redis, context)
@@ -155,10 +158,14 @@ class CompiledQuota:
 class QuotaFilter:
     """The filter with all quotas of a proxy."""
 
-    __slots__ = ("_dry_run_refused", "_quotas", "_reads_response", "_refused")
+    __slots__ = ("_dry_run_refused", "_quotas", "_reads_response", "_refused", "_select", "_unscoped")
 
     def __init__(self, specification: Quotas, context: FilterContext) -> None:
         self._quotas = tuple(CompiledQuota(quota, context) for quota in specification.quotas)
+        self._unscoped = [each for each in self._quotas if each.scope is None]
+        self._select = compile_limit_selector(
+            (each, each.quota.only, each.scope) for each in self._quotas if each.quota.only and each.scope
+        )
         self._reads_response = any(quota.cost_header or quota.adds_headers for quota in specification.quotas)
         self._refused = context.registry.counter(
             "meshd_quota_refused_requests_total", "Requests refused because a quota was used up (429).", ("policy",)
@@ -170,18 +177,23 @@ class QuotaFilter:
         )
 
     async def __call__(self, exchange: Exchange, next: Next) -> Response | Reply:
-        demands = [compiled.demand(exchange) for compiled in self._quotas]
+        quotas = self._unscoped + self._select(exchange)
+        if not quotas:
+            return await next(exchange)
+        demands = [compiled.demand(exchange) for compiled in quotas]
         for demand in demands:
             demand.share.open_requests += 1
         try:
-            return await self._count(demands, exchange, next)
+            return await self._count(quotas, demands, exchange, next)
         finally:
             for demand in demands:
                 demand.share.open_requests -= 1
 
-    async def _count(self, demands: list[Demand], exchange: Exchange, next: Next) -> Response | Reply:
+    async def _count(
+        self, quotas: list[CompiledQuota], demands: list[Demand], exchange: Exchange, next: Next
+    ) -> Response | Reply:
         await wait_for_leases(demands, exchange)
-        shares = [(compiled, demand.share) for compiled, demand in zip(self._quotas, demands, strict=True)]
+        shares = [(compiled, demand.share) for compiled, demand in zip(quotas, demands, strict=True)]
         now = trio.current_time()
         for compiled, share in shares:
             reply = compiled.check(share, now)
@@ -206,6 +218,10 @@ class QuotaFilter:
     def explain(self, exchange: Exchange, record: Recorder) -> Reply | None:
         """Report every quota that applies to the request. It is unknown whether a quota is used up."""
         for compiled in self._quotas:
+            if compiled.scope is not None and (mismatch := compiled.scope.explain_mismatch(exchange)):
+                reason = f"not in its scope: {mismatch}"
+                record(Step("filter", -1, matched=False, because=reason, resource=compiled.name, name="quota"))
+                continue
             consumer = compiled.consumer(exchange).replace(SEPARATOR, ", ") if compiled.quota.by else ""
             reason = f"{'in dry run, ' if compiled.quota.dry_run else ''}{compiled}{f' (here {consumer!r})' if consumer else ''}"
             record(filter_step("quota", reason, compiled.name))

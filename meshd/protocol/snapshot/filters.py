@@ -135,6 +135,8 @@ class Quota:
     """The Redis server that counts; "" for the control plane."""
     dry_run: bool = False
     """Count and report, but refuse no request."""
+    only: AuthorizationRule | None = None
+    """The requests that the quota applies to; None for all."""
 
 
 @attrs.frozen

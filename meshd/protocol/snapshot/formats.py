@@ -71,6 +71,7 @@ GATES: Final[tuple[Gate, ...]] = (
     # The compiler makes an older proxy refuse the host instead.
     Gate("", 15, "Cluster.secret_headers", protects=True),
     EGRESS_GATE,
+    Gate("`from`, `to` and `when` in a Quota", 15, "Quota.only", protects=True),
 )  # fmt: skip
 
 

@@ -8,6 +8,7 @@ from meshd.protocol.snapshot.filters import (
     Authorization,
     ExternalAuthorization,
     FilterSpec,
+    Quotas,
     RateLimits,
     RateLimitService,
     Scoped,
@@ -32,6 +33,8 @@ def _scopes(specification: FilterSpec) -> Iterator[AuthorizationRule]:
             yield specification.rule
         case RateLimits():
             yield from (each.only for each in specification.limits if each.only is not None)
+        case Quotas():
+            yield from (each.only for each in specification.quotas if each.only is not None)
         case RateLimitService():
             yield from (each.only for each in specification.descriptors if each.only is not None)
 
