@@ -28,6 +28,8 @@ class ProblemKind(StrEnum):
     """A list cannot be loaded again, and its earlier content still decides."""
     MISSING_KEYS = "missing_keys"
     """A proxy has no keys of a token issuer. The resource of the problem is the issuer."""
+    SKIPPED_ENTRIES = "skipped_entries"
+    """Some keys of an issuer or lines of a password file cannot be used. The others work."""
     OWN_CERTIFICATE = "own_certificate"
     """The mesh certificate expires soon, and its renewal fails."""
     OWN_STATE = "own_state"

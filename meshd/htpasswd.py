@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator
 from typing import Final
+
+from meshd.text import describe_skipped
 
 BCRYPT: Final = re.compile(r"\$2[aby]\$(?:0[4-9]|1[0-4])\$.{53}")
 """The cost 14 needs about one second; htpasswd's default is 5."""
@@ -13,20 +16,72 @@ USER: Final = re.compile(r"[^\s:#/,\x00-\x1f\x7f][^\s:,\x00-\x1f\x7f]{0,127}")
 _OTHER_HASH: Final = re.compile(
     r"\$(?:apr)?1\$[^$]{0,8}\$.{22}|\$[56]\$(?:rounds=[0-9]{1,6}\$)?[^$]{0,16}\$(?:[^$]{43}){1,2}|\{S?SHA\}\S{28,}"
 )
-_WEAK_HASH: Final = re.compile(r"\{PLAIN\}.*|[./0-9A-Za-z]{13}")
-"""Plaintext and DES, which old files have."""
+_USABLE_HASH: Final = re.compile(
+    r"\$2[aby]\$(?:0[4-9]|1[0-4])\$[./0-9A-Za-z]{53}|\$(?:apr)?1\$[^$]{0,8}\$[./0-9A-Za-z]{22}"
+    r"|\$5\$(?:rounds=[0-9]{4,6}\$)?[^$]{0,16}\$[./0-9A-Za-z]{43}"
+    r"|\$6\$(?:rounds=[0-9]{4,6}\$)?[^$]{0,16}\$[./0-9A-Za-z]{86}"
+    r"|\{SHA\}[+/0-9A-Za-z]{27}=|\{SSHA\}[+/0-9A-Za-z]{32,48}={0,2}"
+    r"|\{PLAIN\}.*|[./0-9A-Za-z]{12}[.26AEIMQUYcgkosw]"
+)
+"""The exact forms that a password can match. They include plaintext and DES, which old files have."""
+_EXPENSIVE_HASH: Final = re.compile(r"\$2[aby]\$(?:1[5-9]|[23][0-9])\$|\$[56]\$rounds=[0-9]{7}")
+_OTHER_SCHEME: Final = re.compile(r"\$(?:g?y|7|argon2\w*|scrypt|pbkdf2[\w-]*)\$")
+_COMMENT: Final = re.compile(r"\s#.*")
+_QUOTED: Final = re.compile(r"""(["'])(.*)\1,?(?:\s+#.*)?""")
 
 
 def read_hashes(text: str) -> dict[str, str]:
     """The hash of each user. The first entry counts, as in nginx."""
-    lines = (line.strip() for line in reversed(text.removeprefix("\ufeff").splitlines()))
-    entries = (line.split(":") for line in lines if not line.startswith("#"))
-    return {each[0]: each[1] for each in entries if len(each) > 1}
+    return {user: hashed for _, user, hashed in reversed(list(_entries(text))) if user}
+
+
+def skipped_entries(text: str) -> str:
+    """Name the lines of a file with which nobody can log in, with the reasons; "" if there are none."""
+    skipped = []
+    hashes: dict[str, str] = {}
+    for number, user, hashed in _entries(text):
+        name = f"line {number} ({user:.40})" if USER.fullmatch(user) else f"line {number}"
+        if not user:
+            skipped.append((name, "not USER:HASH"))
+        elif hashes.setdefault(user, hashed) != hashed:
+            skipped.append((name, "only the first line of a user counts"))
+        elif reason := _unusable_reason(hashed):
+            skipped.append((name, reason))
+    return describe_skipped(skipped)
+
+
+def _entries(text: str) -> Iterator[tuple[int, str, str]]:
+    """The number, the user and the hash of each line that is no comment. The user of an invalid line is ""."""
+    for number, raw in enumerate(text.removeprefix("\ufeff").splitlines(), 1):
+        line = raw.strip()
+        if line and not line.startswith("#"):
+            user, colon, rest = _unquoted(line.removeprefix("- ")).partition(":")
+            yield number, user.strip() if colon else "", _plain_hash(rest)
+
+
+def _plain_hash(text: str) -> str:
+    """A hash without what it needs in the Compose file or the shell command from which people copy it."""
+    if text.startswith("{PLAIN}"):
+        return text.partition(":")[0]
+    hashed = _unquoted(_COMMENT.sub("", text).partition(":")[0].strip()).replace("\\$", "$")
+    return hashed.replace("$$", "$") if hashed.startswith("$$") else hashed
+
+
+def _unquoted(text: str) -> str:
+    return quoted[2] if (quoted := _QUOTED.fullmatch(text)) else text
+
+
+def _unusable_reason(hashed: str) -> str:
+    if _USABLE_HASH.fullmatch(hashed):
+        return ""
+    if _EXPENSIVE_HASH.match(hashed):
+        return "the hash is too slow to check"
+    return "the type of the hash is unsupported" if _OTHER_SCHEME.match(hashed) else "the hash is invalid"
 
 
 def hash_problem(user: str, hashed: str) -> str:
     """Why no password can match an entry of a file; "" if one can."""
-    if any(each.fullmatch(hashed) for each in (BCRYPT, _OTHER_HASH, _WEAK_HASH)):
+    if _USABLE_HASH.fullmatch(hashed):
         return ""
     return f"the hash of {user!r:.80} is invalid or unsupported: create another one with `meshd password`"
 

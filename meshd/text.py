@@ -104,6 +104,14 @@ def to_base64url(data: bytes) -> str:
     return urlsafe_b64encode(data).rstrip(b"=").decode("ascii")
 
 
+def describe_skipped(entries: Iterable[tuple[str, str]]) -> str:
+    """One line about entries that cannot be used, from the name and the reason of each; "" without any."""
+    by_reason: dict[str, list[str]] = {}
+    for name, reason in entries:
+        by_reason.setdefault(reason, []).append(name)
+    return "; ".join(f"{first_names(names, 8)}: {reason}" for reason, names in by_reason.items())
+
+
 def from_base64url(text: str | bytes) -> bytes:
     """Decode base64url with or without padding. Other ASCII characters are ignored.
 

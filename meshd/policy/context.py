@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 import attrs
 
-from meshd.errors import RuntimeProblem
+from meshd.errors import ProblemKind, RuntimeProblem
 from meshd.protocol.snapshot.matches import Recorder, Step
 from meshd.request.filter_state import FilterStateClaim, FilterStateStore, OneProcess, Processes
 from meshd.telemetry.metrics.prometheus import Registry
@@ -179,3 +179,10 @@ class FilterContext:
         if self.surroundings is not None:
             report = partial(self.surroundings.on_problem, resource, part)
             self.kept.find(("problem", resource, part), lambda: report(problem), lambda _: report(""), drains=False)
+
+    def report_skipped(self, source: str, entries: str) -> None:
+        """Report unusable entries, until a snapshot no longer has them."""
+        if self.surroundings is not None:
+            report = self.surroundings.report_problem
+            problem = RuntimeProblem(ProblemKind.SKIPPED_ENTRIES, source, f"{source}: {entries}", entries)
+            self.kept.find(problem, lambda: report(problem), lambda _: report(problem._replace(text="")), drains=False)

@@ -266,7 +266,7 @@ def find_secret(
     has_key = not scope.intercept and may_have_key(scope.namespace, scope.service_account, name, granted, access)
     if name.startswith(PASSWORD_PREFIXES):
         secret = secret_at(secrets, name, "") if has_key else None
-        return None if secret is None else SecretResponse(name, version(secret), key=_password_file(secret, name))
+        return None if secret is None else SecretResponse(name, version(secret), key=password_file(secret, name))
     names = (name, name.removesuffix(CA_SUFFIX))
     if name.startswith(CREDENTIAL) and not any((scope.namespace, each) in granted for each in names):
         return None
@@ -283,7 +283,8 @@ _PASSWORD_FILES: WeakKeyDictionary[Secret, dict[str, str]] = WeakKeyDictionary()
 """A proxy without a control plane asks for them in each request."""
 
 
-def _password_file(secret: Secret, name: str) -> str:
+def password_file(secret: Secret, name: str) -> str:
+    """The text that proxies get for a name with one of the ``PASSWORD_PREFIXES``."""
     texts = _PASSWORD_FILES.setdefault(secret, {})
     if name not in texts:
         texts[name] = _decode_password_file(secret, name)

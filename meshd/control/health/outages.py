@@ -84,6 +84,12 @@ OUTAGES: Final = {
         "cannot load the keys of a token issuer, and refuse its tokens",
         "check that the issuer runs, and correct `jwksUri` or `issuer` in the RequestAuthentication",
     ),
+    ProblemKind.SKIPPED_ENTRIES: (
+        Check.DEPENDENCIES,
+        WARNING,
+        "skip entries of a key set or a password file, so their users are refused",
+        "correct or remove these entries; `meshd password` creates a line for a password file",
+    ),
     ProblemKind.OPTIONAL_SERVICE: (
         Check.DEPENDENCIES,
         WARNING,

@@ -12,6 +12,7 @@ from meshd.analysis.analyzers.fields import (
     ingress_paths,
 )
 from meshd.analysis.analyzers.meshd.ingress import by_host_and_path, serving_controller
+from meshd.analysis.analyzers.meshd.secrets import ENTRIES_MISSING, skipped_lines
 from meshd.analysis.analyzers.typos import Names
 from meshd.config.kinds.fields import TRUE, UntypedResource
 from meshd.config.kinds.mesh.config import IngressNginxController
@@ -19,6 +20,7 @@ from meshd.config.kinds.problems import Level, Problem
 from meshd.config.kinds.registry import INGRESS
 from meshd.config.model.codes import Code
 from meshd.config.model.findings import Finding
+from meshd.config.model.secrets import PASSWORD_FILE, PASSWORD_MAP, password_file
 from meshd.config.model.settings import ROOT_NAMESPACE
 from meshd.config.model.unsupported.ingress import RefusalScope, annotation_scopes
 from meshd.config.yaml.document import Document
@@ -97,6 +99,22 @@ def annotations_without_effect(context: AnalyzerContext, document: Document) -> 
             is_protection = not _main_ingresses_have(context, document, prefix, name)
         level = Level.WARNING if is_protection else Level.INFO
         yield UNUSED_ANNOTATION.problem(("metadata", "annotations", prefix + name), message, level=level)
+
+
+@analyzer("meshd.IngressPasswords", "the users in the auth-secret of an Ingress can log in", ENTRIES_MISSING)
+@for_each("Ingress")
+def unusable_passwords(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
+    """Finds the lines that gateways skip, in a Secret of the same namespace."""
+    controller = serving_controller(context, document) if document.annotations else None
+    if controller is None:
+        return
+    prefix = f"{controller.annotationsPrefix}/"
+    declared = _declared(document, prefix)
+    name = declared.get("auth-secret", "").removeprefix(f"{document.namespace}/")
+    secret = context.secret(document.namespace, name) if declared.get("auth-type") == "basic" else None
+    form = PASSWORD_MAP if declared.get("auth-secret-type") == "auth-map" else PASSWORD_FILE
+    if secret is not None and (problem := skipped_lines(f"Secret {name}", password_file(secret, form))):
+        yield ENTRIES_MISSING.problem(("metadata", "annotations", f"{prefix}auth-secret"), problem)
 
 
 def _declared(document: Document, prefix: str) -> Mapping[str, str]:

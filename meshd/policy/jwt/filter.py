@@ -22,7 +22,7 @@ import attrs
 import trio
 
 from meshd.caches import put_newest
-from meshd.certs.jwt.keys import Key, read_keys
+from meshd.certs.jwt.keys import Key, read_keys, skipped_keys
 from meshd.certs.jwt.tokens import (
     BadToken,
     Token,
@@ -358,8 +358,15 @@ def _compile(rule: TokenRule, context: FilterContext) -> _Rule:
         )
         # A corrected rule must not keep the problem of its earlier URL while requests drain.
         context.kept.find(("first", *key), partial(source.start, rule.timeout), lambda stop: stop(), drains=False)
-    inline_keys = read_keys(json.loads(rule.keys)) if rule.keys else ()
+    inline_keys = _read_inline_keys(rule, context) if rule.keys else ()
     return _Rule(rule, inline_keys, source, frozenset(map(audience, rule.audiences)))
+
+
+def _read_inline_keys(rule: TokenRule, context: FilterContext) -> tuple[Key, ...]:
+    document = json.loads(rule.keys)
+    if skipped := skipped_keys(document):
+        context.report_skipped(f"the keys of {rule.issuer}", skipped)
+    return read_keys(document)
 
 
 def rules_for(location: TokenLocation, token: Token) -> Iterator[_Rule]:

@@ -23,7 +23,7 @@ from urllib.parse import quote, urlsplit
 
 import trio
 
-from meshd.certs.jwt.keys import Key, read_keys
+from meshd.certs.jwt.keys import Key, read_keys, skipped_keys
 from meshd.certs.tls.clients import client_context
 from meshd.errors import ConfigError, MeshdError, ProblemKind, RuntimeProblem
 from meshd.masking import mask_url
@@ -96,6 +96,9 @@ class KeySource:
         self._has_tried = False
         self._problem = ""
         self._reported = ""
+        self._skipped = ""
+        """The unusable keys in the last response."""
+        self._reported_skipped = ""
 
     def pending_load(self) -> str:
         """See ``FilterStateStore.pending_load``."""
@@ -125,10 +128,14 @@ class KeySource:
     def _report(self) -> None:
         is_missing = self._is_configured and self._problem and not self.keys
         text = f"{self._name}: {self._problem}" if is_missing else ""
+        part = f"{self._url} {self._cluster} {self._refresh}"
         if text != self._reported:
             self._reported = text
-            part = f"{self._url} {self._cluster} {self._refresh}"
             self._deps.report_problem(RuntimeProblem(ProblemKind.MISSING_KEYS, self._issuer, text, part))
+        skipped = f"{self._name}: {self._skipped}" if self._is_configured and self._skipped and self.keys else ""
+        if skipped != self._reported_skipped:
+            self._reported_skipped = skipped
+            self._deps.report_problem(RuntimeProblem(ProblemKind.SKIPPED_ENTRIES, self._issuer, skipped, part))
 
     def is_due(self, now: float) -> bool:
         """Whether the keys must be loaded again. They also age while the machine sleeps and Trio's clock stands still."""
@@ -233,7 +240,10 @@ class KeySource:
             jwks = await self._get_json(url, time_limit)
             keys = read_keys(jwks)
             if not keys:
-                raise ConfigError("the response contains no usable public key", origin=url)
+                reasons = skipped_keys(jwks) or 'it has no entry in "keys"'
+                if self.keys:
+                    self._skipped = reasons
+                raise ConfigError(f"the response contains no usable public key: {reasons}", origin=url)
         if scope.cancelled_caught:
             raise ConfigError(f"no response within {time_limit:g} s", origin=self._url or self._issuer)
         return jwks, keys
@@ -243,7 +253,7 @@ class KeySource:
         self._succeeded.inc()
         self._problem = ""
         self.keys, self._confirmed_at = keys, trio.current_time()
-        self._document = jwks
+        self._document, self._skipped = jwks, skipped_keys(jwks)
         self._copy.write(json.dumps(jwks).encode(), self._deps.wall_clock())
 
     def _use_copy(self) -> None:

@@ -222,7 +222,7 @@ class ListRefresher:
     rng: Randomness
     outcomes: Mapping[str, Counter]
     on_problem: Callable[[], None]
-    """Called when ``content.problem`` has changed."""
+    """Called when ``content.problem`` or the skipped entries may have changed."""
     copy: SavedCopy
     wall_clock: Callable[[], float]
     content_problem: str = ""
@@ -261,7 +261,7 @@ class ListRefresher:
             raise ConfigError(self.content_problem)
         else:
             self.outcomes["unchanged"].inc()
-        if self.content.problem:
+        if self.content.problem or data is not None:
             self.content.problem = ""
             self.on_problem()
         self.content.confirmed = trio.current_time()
@@ -309,6 +309,9 @@ def _report_problem(deps: ServiceClientContext, owner: str, content: Content) ->
     kind = ProblemKind.RESOURCE if content.members is None else ProblemKind.PREVIOUS_LIST
     text = f"{content.failure}: {content.problem}" if content.problem and content.is_problem_shown else ""
     problem = RuntimeProblem(kind, owner, text, content.name) if text else None
+    if problem is None and content.is_problem_shown and content.members is not None and content.members.skipped:
+        text = f"{content.name} of {owner}: {content.members.skipped}"
+        problem = RuntimeProblem(ProblemKind.SKIPPED_ENTRIES, owner, text, content.name)
     before, content.reported = content.reported, problem
     if before is not None and (problem is None or problem.key != before.key):
         deps.report_problem(before._replace(text=""))

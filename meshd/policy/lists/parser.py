@@ -75,6 +75,11 @@ _HEADING: Final = re.compile(
     r"whitelist|principals?|identity)(?:\b|_)[a-z _-]*:?"
 )
 """The heading of a column with addresses or principals."""
+_PREFIX_HEADING: Final = re.compile(
+    r"(?i)(?:(?:sub)?net(?:work)?[ _-]?)?(?:(?:prefix|mask|cidr)[ _-]?(?:len|length|bits|size)?|len|length|bits)"
+)
+_MASK: Final = re.compile(r"/\d{1,3}|255\.\d+\.\d+\.\d+")
+_SPACED_MASK: Final = re.compile(rf"(\S+) +({_MASK.pattern})")
 _PRINCIPAL: Final = re.compile(r"\*?[A-Za-z0-9._/-]*\*?")
 
 
@@ -111,11 +116,64 @@ def _first_column(line: str, kind: EntryType) -> str:
     """The first column of a line whose entry cannot contain a comma."""
     if not _MARKS.search(line):
         return line
-    line = line.removeprefix("- ").partition("#")[0]
-    first, *others = (_strip_quotes(each) for each in re.split("[,;\t]", line))
-    if kind is EntryType.ADDRESSES and others and _ADDRESS.fullmatch(others[0]):
+    first, second = _columns(line)
+    if kind is not EntryType.ADDRESSES:
+        return first
+    if not second and (spaced := _SPACED_MASK.fullmatch(first)):
+        first, second = spaced.groups()
+    if _MASK.fullmatch(second) and "/" not in first:
+        return f"{first}/{second.removeprefix('/')}"
+    if _ADDRESS.fullmatch(second):
         raise InvalidListEntry(line, "has several addresses; write each on its own line, and a range as blocks")
     return first
+
+
+def _columns(line: str) -> tuple[str, str]:
+    """The first two columns."""
+    first, second, *_ = *re.split("[,;\t]", line.strip().removeprefix("- ").partition("#")[0], maxsplit=2), ""
+    return _strip_quotes(first), _strip_quotes(second)
+
+
+class _NumberColumn:
+    """Numbers after the addresses of a list, which can be prefix lengths, or ports or counts.
+
+    A heading decides. Without one, a guess could admit or block whole networks, so the list is rejected if the numbers
+    look like prefix lengths.
+    """
+
+    def __init__(self) -> None:
+        self._heading = ""
+        self._numbers = 0
+        self._possible_prefixes = 0
+        self._first_line = 0
+
+    def read_heading(self, line: str) -> None:
+        self._heading = _columns(line)[1]
+
+    def complete(self, entry: str, line: str, line_number: int) -> str:
+        """The entry of a line, with its prefix length if the heading announces one."""
+        if entry == line or "/" in entry:
+            return entry
+        number = _columns(line)[1]
+        if not (number.isascii() and number.isdigit()):
+            return entry
+        if self._heading:
+            return f"{entry}/{number}" if _PREFIX_HEADING.fullmatch(self._heading) else entry
+        is_ipv6, address, _ = read_block(entry)
+        host_bits = (128 if is_ipv6 else 32) - int(number[:4])
+        if host_bits:
+            self._numbers += 1
+        if host_bits > 0 and not address % (1 << host_bits):
+            self._possible_prefixes += 1
+            self._first_line = self._first_line or line_number
+        return entry
+
+    def errors(self) -> Iterator[str]:
+        if self._first_line and 2 * self._possible_prefixes >= self._numbers:
+            yield (
+                f"line {self._first_line} has a number that may be a prefix length; write a block as 192.0.2.0/24, "
+                "or begin the list with a heading such as address,prefix or address,count"
+            )
 
 
 def _strip_quotes(text: str) -> str:
@@ -333,6 +391,8 @@ class SearchableList:
 
     find: Find
     entries: int
+    skipped: str = attrs.field(default="", kw_only=True)
+    """The lines of a password file that cannot be used. Other lists are rejected instead."""
 
 
 Reader = Callable[[bytes], Steps[SearchableList]]
@@ -409,13 +469,19 @@ def _read(
     errors: list[str] = []
     quote_entries = quote_entries and kind is not EntryType.VALUES
     entries = 0
+    numbers = _NumberColumn()
     for number, line in lines:
         if not number % ENTRIES_PER_STEP:
             yield
         try:
             entry = line.strip() if is_inline else parse_line_entry(line, kind)
-            if not entry or (not entries and not is_inline and is_heading(entry, kind)):
+            if not entry:
                 continue
+            if not entries and not is_inline and is_heading(entry, kind):
+                numbers.read_heading(line)
+                continue
+            if kind is EntryType.ADDRESSES:
+                entry = numbers.complete(entry, line, number)
             builder.add(read_principal(entry) if kind is EntryType.PRINCIPALS else entry, number)
         except InvalidListEntry as error:
             errors.append(f"line {number}: {error.message}" if quote_entries else f"line {number} {error.problem}")
@@ -424,6 +490,7 @@ def _read(
         entries += 1
         if entries > MAX_ENTRIES:
             raise ConfigError(f"has more than {MAX_ENTRIES} entries")
+    errors += numbers.errors()
     if errors:
         more = "; and more" if len(errors) > MAX_REPORTED_LINES else ""
         raise ConfigError(f"{'; '.join(errors[:MAX_REPORTED_LINES])}{more}")

@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 import attrs
 import trio
 
-from meshd.htpasswd import read_hashes
+from meshd.htpasswd import read_hashes, skipped_entries
 from meshd.policy.context import FilterContext, filter_step
 from meshd.policy.cors import preflight_reply
 from meshd.policy.https_redirect import https_redirect
@@ -32,9 +32,11 @@ class _PasswordFile(SearchableList):
 
 
 def _read_file(data: bytes) -> Steps[SearchableList]:
-    hashes = read_hashes(decode_list(data))
+    text = decode_list(data)
+    hashes = read_hashes(text)
     yield
-    return _PasswordFile(hashes.__contains__, len(hashes), hashes)
+    skipped = skipped_entries(text) or ("" if hashes else "it has no users")
+    return _PasswordFile(hashes.__contains__, len(hashes), hashes, skipped=skipped)
 
 
 class Checked(NamedTuple):

@@ -22,6 +22,7 @@ SUBJECTS: Final = {
     ProblemKind.OVERLOAD: "an overload of the process",
     ProblemKind.NEEDED_SERVICE: "a service that requests need",
     ProblemKind.MISSING_KEYS: "a service that requests need",
+    ProblemKind.SKIPPED_ENTRIES: "a key set or a password file",
     ProblemKind.OPTIONAL_SERVICE: "a service that the proxy uses",
     ProblemKind.REFUSED_CALLER: "a caller that STRICT refuses",
     ProblemKind.DENIED_CALLER: "a caller that a policy denies",

@@ -45,9 +45,19 @@ SAVED = {
     "YAML": "whitelist:\n- 192.0.2.7\n- '198.51.100.0/24'\n- 2001:db8::/32\n",
     "bits behind the prefix": "192.0.2.7/32\n198.51.100.77/24\n2001:db8::7/32\n",
     "a mask": "192.0.2.7/255.255.255.255\n198.51.100.0/255.255.255.0\n2001:db8::/32",
+    "a column of masks": "192.0.2.7,255.255.255.255\n198.51.100.0 255.255.255.0\n2001:db8::;/32",
+    "a column of prefixes": 'Network,Prefix length,why\n192.0.2.7,32,a\n"198.51.100.0","24"\n2001:db8::,32',
+    "a column of counts": "ip,reports\n192.0.2.7,24\n198.51.100.0/24,8\n2001:db8::/32,1\n192.0.0.0,8",
+    "counts without a heading": "192.0.2.7\t24\n224.0.0.0\t3\n203.0.113.9\t2\n198.51.100.0/24\t8\n2001:db8::/32",
     "IPv4 as IPv6": "::ffff:192.0.2.7\n::ffff:198.51.100.0/120\n2001:DB8:0::/32\n",
     "twice, and one in another": PLAIN + PLAIN + "198.51.100.7\n",
 }
+
+
+@pytest.mark.parametrize("line", ["192.0.2.0,24", '"192.0.2.0";"24";office', "192.0.2.128\t25", "2001:db8::,32"])
+def test_a_number_that_may_be_a_prefix_length_is_not_dropped(line: str) -> None:
+    with pytest.raises(ConfigError, match="line 2 has a number that may be a prefix length"):
+        addresses(f"198.51.100.7,32\n{line}\n")
 
 
 @pytest.mark.parametrize("saved", SAVED.values(), ids=SAVED)

@@ -175,7 +175,7 @@ def test_errors(spec, problem):
         (ACCOUNT, "there is no Secret default/a"),
         (ACCOUNT + secret("a", {"auth": "hunter2"}), "no line USER:HASH"),
         (ACCOUNT + secret("a", {"auth": f"ann:{HASH}\nbob:{{PLAIN}}a\neve:abJnggxhB/yWI:comment"}), ""),
-        (ACCOUNT + secret("a", {"auth": f"ann:{HASH}\nbob:hunter2"}), "the hash of 'bob' is invalid or unsupported"),
+        (ACCOUNT + secret("a", {"auth": f"ann:{HASH}\nbob:hunter2"}), "line 2 (bob): the hash is invalid"),
         (resource("AccessList", "secret: a") + secret("a", {"entries": "10.0.0.1\nhunter2"}), "line 2"),
         (resource("Password", USERS, namespace="istio-system"), "other namespaces"),
     ],

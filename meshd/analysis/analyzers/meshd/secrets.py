@@ -15,7 +15,7 @@ from meshd.config.model.findings import Finding
 from meshd.config.model.resource import selector_labels
 from meshd.config.model.secrets import value_of
 from meshd.config.yaml.document import Document
-from meshd.htpasswd import hash_problem, read_hashes
+from meshd.htpasswd import read_hashes, skipped_entries
 from meshd.protocol.messages.proxy import MAX_PEM_SIZE
 from meshd.units import KIB
 
@@ -42,12 +42,20 @@ def missing_entries(context: AnalyzerContext) -> Iterable[Finding]:
         is_for_gateway = (
             policy.targetRefs or "gateway" in str(selector_labels(policy)) or "istio" in selector_labels(policy)
         )
+        if field == "users":
+            problem = skipped_lines("users", "\n".join(policy.users))
         if not problem and document.namespace == context.mesh.root_namespace and not is_for_gateway:
             problem = "workloads of other namespaces do not get these entries: move the resource to their namespace"
         is_absent = policy.secret and not context.has("Secret", CORE, document.namespace, policy.secret)
         missing = MissingTarget(MissingKind.SECRET, policy.secret) if is_absent else None
         if problem:
             yield finding_of(document, ENTRIES_MISSING.problem(("spec", field), problem, missing=missing))
+
+
+def skipped_lines(name: str, text: str) -> str:
+    """The message about the lines of a password file that cannot work; "" if there are none."""
+    skipped = skipped_entries(text)
+    return skipped and f"in {name}, proxies skip {skipped}. Create another line with `meshd password USER`"
 
 
 def _secret_problem(context: AnalyzerContext, document: Document) -> str:
@@ -62,9 +70,8 @@ def _secret_problem(context: AnalyzerContext, document: Document) -> str:
     if len(text) > MAX_PEM_SIZE:
         return f"{name} is larger than {MAX_PEM_SIZE // KIB} KiB: use a file"
     if isinstance(policy, Password):
-        hashes = read_hashes(text)
-        if not hashes:
+        if not read_hashes(text):
             return f"{name} has no line USER:HASH: create one with `meshd password USER`"
-        return next((f"in {name}, {problem}" for each in hashes.items() if (problem := hash_problem(*each))), "")
+        return skipped_lines(name, text)
     problem = list_problem(policy, text)
     return problem and f"the list in {name} {problem}"
