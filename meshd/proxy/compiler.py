@@ -6,7 +6,7 @@ All work that does not depend on a request is done here, when a snapshot is appl
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator
-from functools import partial
+from functools import cache, partial
 from typing import TYPE_CHECKING
 
 import attrs
@@ -48,6 +48,7 @@ from meshd.proxy.http.router import (
     is_shared,
     reject_misdirected_requests,
 )
+from meshd.proxy.http.signed import compared_url_parts
 from meshd.proxy.isolation import Isolation
 from meshd.proxy.metrics import ProxyCounters
 from meshd.proxy.reasons import blocked_host_reason, wanted_address
@@ -318,6 +319,7 @@ def _compile_manager(
         error_pages=_error_pages(http.filters),
         reply_rewriter=_reply_rewriter(http.filters),
         plan=plan,
+        compared_url_parts=cache(partial(compared_url_parts, http.filters)),
     )
 
 

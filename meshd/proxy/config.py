@@ -79,6 +79,8 @@ class CompiledConnectionManager:
     """Changes the proxy's own responses; None if the chain has no such settings."""
     plan: ChainPlan | None = None
     """The filters of ``run``; None if the chain has none."""
+    compared_url_parts: Callable[[], frozenset[str]] = attrs.field(kw_only=True)
+    """The parts of a URL by which these filters may decide (``http/signed.py``)."""
 
 
 @attrs.frozen(eq=False)

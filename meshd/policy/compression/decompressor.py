@@ -13,6 +13,7 @@ import trio
 from meshd.errors import ConnectionLost
 from meshd.net.http.abc import Body
 from meshd.net.http.headers import Headers
+from meshd.net.http.signatures import signed_headers
 from meshd.policy.compression.rules import forbids_changes
 from meshd.protocol.snapshot.filters import ResponseDecompression
 from meshd.request.exchange import Exchange, Next, Response
@@ -82,7 +83,7 @@ class Decompressor:
         self._advertise = specification.advertise
 
     async def __call__(self, exchange: Exchange, next: Next) -> Response:
-        if self._advertise:
+        if self._advertise and b"accept-encoding" not in signed_headers(exchange.request):
             accepted = _codings(exchange.request.headers, b"accept-encoding")
             others = (each for each in accepted if each.partition(b";")[0].rstrip().lower() != _GZIP)
             exchange.request.headers.set(b"accept-encoding", b",".join((*others, _GZIP)))

@@ -6,6 +6,7 @@ Source: RFC 9110, sections 8.4 (content codings), 8.8.3 (entity tags), 12.5.3 (`
 A compressed body is another representation, so it needs its own strong entity tag. A weak tag would never satisfy
 ``If-Match``. So the proxy adds a suffix to the tag, and removes it from the conditions of requests, as Caddy does.
 ``If-Range`` keeps the suffix: it never matches, because the application's ranges do not fit a compressed body.
+A client that signs its requests gets the application's own tag, because the proxy cannot change a signed condition.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Final
 
 from meshd.net.http.headers import Headers, NameGroups, RequestHead, ResponseHead, is_grpc_or_web
+from meshd.net.http.signatures import is_signed, signed_headers
 from meshd.net.http.validation import list_members
 
 if TYPE_CHECKING:
@@ -116,7 +118,8 @@ def is_part_of_compressible(matches: Callable[[bytes], bool], head: ResponseHead
 
 
 def _may_change(headers: Headers) -> bool:
-    return not (b"content-encoding" in headers or forbids_changes(headers) or any(name in headers for name in DIGESTS))
+    is_verified = any(name in headers for name in (*DIGESTS, b"signature"))
+    return not (b"content-encoding" in headers or forbids_changes(headers) or is_verified)
 
 
 def can_be_compressed(request: RequestHead, head: ResponseHead) -> bool:
@@ -127,6 +130,7 @@ def can_be_compressed(request: RequestHead, head: ResponseHead) -> bool:
         and request.method != b"CONNECT"
         # Without chunks, the end of the body would be the end of the connection.
         and request.version != "HTTP/1.0"
+        and not ((head.headers.get(b"etag") or b"").startswith(b'"') and is_signed(request))
     )
 
 
@@ -177,7 +181,7 @@ def restore_tags(request: RequestHead, accepted: bytes) -> bytes:
 
     for name in _CONDITIONS:
         value = headers.get(name)
-        if value is not None and _SUFFIX.search(value):
+        if value is not None and _SUFFIX.search(value) and name not in signed_headers(request):
             is_cache_check = name == _IF_NONE_MATCH and request.method in (b"GET", b"HEAD")
             headers.set(name, _SUFFIX.sub(if_accepted if is_cache_check else b'"', value))
     return if_none_match

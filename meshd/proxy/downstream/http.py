@@ -52,6 +52,7 @@ from meshd.net.http.headers import (
     read_grpc_status,
 )
 from meshd.net.http.relay import MIN_SPLICE_SIZE, next_receiver, relay, splice_body
+from meshd.net.http.signatures import is_signed
 from meshd.net.linger import wait_delivered
 from meshd.net.owners import Owner, is_expected, report_bug
 from meshd.policy.headers.edits import ResponseEdits
@@ -80,6 +81,7 @@ from meshd.proxy.http.replies import (
 )
 from meshd.proxy.http.request import ProxyExchange, Tunnel
 from meshd.proxy.http.router import not_found
+from meshd.proxy.http.signed import SignedUrl
 from meshd.proxy.http.upload import finish_upload, is_upload_wanted
 from meshd.proxy.overload import NEW_WORK_SIZE
 from meshd.proxy.passthrough import cancelled_with, dns_error
@@ -319,9 +321,12 @@ class HttpConnection:
         head = exchange.request
         if self.bound_service and (refusal := self._refuse_foreign_site(exchange)) is not None:
             return refusal
+        authority, target = head.authority, head.target
         metadata, exchange.client_id, exchange.overrides, path_error = self._forwarding.prepare(
             exchange, manager.normalize
         )
+        if (head.target != target or head.authority != authority) and is_signed(head):
+            exchange.signed_url = SignedUrl(authority, target, head.authority, head.target)
         if metadata and head.version != "HTTP/2":
             self._update_peer(metadata)
         exchange.downstream_peer = self._peer

@@ -19,6 +19,7 @@ import attrs
 from meshd.errors import MeshdError, ResponseFlag, strip_traceback, upstream_protocol_error
 from meshd.net.http.abc import Body, ClientStream
 from meshd.net.http.headers import WEBSOCKET, RequestHead, ResponseHead, is_websocket_accept, read_grpc_status
+from meshd.net.http.signatures import signed_headers
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.names import stable_cluster
 from meshd.proxy.http.attempts import UpstreamAttempts, add_protocol_hint, apply_header_overrides
@@ -42,6 +43,7 @@ from meshd.proxy.http.replies import (
 from meshd.proxy.http.request import ProxyExchange
 from meshd.proxy.http.retries import IDEMPOTENT, RetryPlan
 from meshd.proxy.http.router import RouteEntry, RoutePlan, Target
+from meshd.proxy.http.signed import with_signed_url
 from meshd.proxy.http.steps import Decision, Facts, Step, counts_for_host
 from meshd.proxy.http.upload import fits_replay_buffer, start_upload
 from meshd.proxy.upstream.cluster import Upstream
@@ -415,6 +417,8 @@ def _record_connection(
         head.headers.put(ATTEMPT_COUNT, b"x-envoy-attempt-count: %d" % exchange.attempts)
     if head.expect_continue or (pooled.mtls and pooled.sent_metadata is not exchange.config.node_metadata):
         head = _head_for_connection(head, exchange, pooled)
+    if exchange.signed_url is not None:
+        head = with_signed_url(exchange, exchange.signed_url, head)
     if attempts.upstream.cluster.is_outside:
         # Whoever has the mark of an intercept reaches a developer's machine.
         head = without_marks(head)
@@ -554,6 +558,8 @@ def _head_for_connection(head: RequestHead, exchange: ProxyExchange, pooled: Poo
         head.headers.add(b"expect", b"100-continue")
         if exchange.stream.expectation == "open":
             exchange.stream.expectation = "forwarded"
+    elif head.expect_continue and b"expect" in signed_headers(head):
+        head.headers.add(b"expect", b"100-continue")
     metadata = exchange.config.node_metadata
     if pooled.mtls and pooled.sent_metadata is not metadata:
         # Each request has it until a response shows that the peer has read it.

@@ -24,6 +24,7 @@ from meshd.errors import ProtocolError
 from meshd.net.abc import TlsInfo
 from meshd.net.address import Address, is_ip_literal
 from meshd.net.http.headers import Headers, NameGroups, RequestHead, is_grpc
+from meshd.net.http.signatures import signed_headers
 from meshd.protocol.snapshot.listener import HttpManager
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.matching import LOGIN_SCHEMES, strip_trailing_dot
@@ -48,6 +49,9 @@ WAITING_UPLOAD: Final = b"upload"
 LOGIN_HEADER: Final = b"x-meshd-login"
 """Tells the next proxy to which login a request belongs: see ``logins.py``."""
 _LOGIN_LINE: Final = re.compile(rb"[^:]++:[ \t]*+(?i:%b)" % LOGIN_SCHEMES.encode())
+
+_SIGNED_ID: Final = re.compile(rb"[\w.:+/=-]{1,128}")
+"""Logs repeat the ID, so a client cannot choose just any text."""
 
 _DNS_NAME: Final = re.compile(r"[A-Za-z0-9_.*-]{1,253}")
 """Names with other characters are left out, because they could look like another element of the header."""
@@ -313,7 +317,9 @@ class ForwardingHeaders:
             if not scheme:
                 headers.remove(FORWARDED_PROTO)
         head.scheme = scheme or self._proto
-        received_id = headers.get(REQUEST_ID) if self._keeps_id else None
+        received_id = headers.get(REQUEST_ID)
+        if received_id and not self._keeps_id and not _is_signed_id(head, received_id):
+            received_id = None
         values = headers.take(self._removed)
         if _ATTEMPTS in values:
             self.has_seen_proxy = True
@@ -335,6 +341,11 @@ class ForwardingHeaders:
         headers.put(REQUEST_ID, b"x-request-id: " + request_id)
         # With trusted proxies, the peer is one of them.
         return (client_id or None) if self._trusted_hops else client_id
+
+
+def _is_signed_id(head: RequestHead, request_id: bytes) -> bool:
+    """The APIs of European banks, among others, require a signature that covers the client's own ID."""
+    return _SIGNED_ID.fullmatch(request_id) is not None and REQUEST_ID in signed_headers(head)
 
 
 def forwarded_host(headers: Headers, hops: int) -> str:

@@ -28,6 +28,7 @@ from meshd.proxy.http.body import WHOLE, RequestBody
 from meshd.proxy.http.headers import WAIT_HEADER
 from meshd.proxy.http.replies import ClientGone, Overloaded, RouteTimeout
 from meshd.proxy.http.router import RouteEntry
+from meshd.proxy.http.signed import SignedUrl
 from meshd.proxy.overload import MIN_CREDIT
 from meshd.proxy.runtime import Runtime
 from meshd.proxy.upstream.endpoint import StreamHandle
@@ -87,6 +88,7 @@ class ProxyExchange(Exchange):
         "reserved",
         "runtime",
         "scope",
+        "signed_url",
         "stream",
         "tunnel",
     )
@@ -116,6 +118,8 @@ class ProxyExchange(Exchange):
         value that another proxy has sent, or None if the client is unknown."""
         self.checked_head: tuple[bytes, bytes, bytes, list[bytes]] | None = None
         """The method, authority, target and header lines that the policies saw; None if ``request`` still has them."""
+        self.signed_url: SignedUrl | None = None
+        """Only for a signed request whose URL the normalization has changed."""
         self.overrides = False
         """Whether the application of this proxy may set timeouts and retries with headers (``proxy/http/attempts.py``)."""
         self.request_body = RequestBody()

@@ -23,6 +23,7 @@ import attrs
 from meshd.errors import DeadlineExceeded, ResponseFlag, UpstreamError
 from meshd.net.grpc.wire import CallFailed, raise_for_grpc_status
 from meshd.net.http.headers import Headers, NameGroups, ResponseHead, read_grpc_status
+from meshd.net.http.signatures import signed_headers
 from meshd.protocol.snapshot.matches import Direction, Recorder, Step
 from meshd.protocol.snapshot.tracing import Propagation, Tracing
 from meshd.request.exchange import Exchange, Subrequest, SubrequestResult
@@ -272,7 +273,8 @@ class Tracer:
 
     def _trace(self, exchange: Exchange, incoming: PropagatedTraceContext) -> None:
         """Continue a trace, or start one."""
-        wanted = self._decide(exchange)
+        signed = signed_headers(exchange.request)
+        wanted = self._decide(exchange, keeps_id=REQUEST_ID in signed)
         # Clients outside the mesh cannot increase the sampling of a gateway (Envoy 1.40; but B3 headers are accepted
         # even there).
         trusted = self._b3 or exchange.connection.direction is not Direction.GATEWAY
@@ -282,7 +284,9 @@ class Tracer:
         request_trace = RequestTrace(self, incoming._replace(trace=trace), digits[_TRACE_ID_LENGTH:], exchange.started)
         if sampled and self.specification.tries:
             request_trace.upstream = self.ids.span()
-        self.write_headers(exchange.request.headers, request_trace, sampled=sampled)
+        request_trace.is_signed = bool(signed) and any(map(_TRACE_HEADERS.group, signed))
+        if not request_trace.is_signed:
+            self.write_headers(exchange.request.headers, request_trace, sampled=sampled)
         if sampled:
             exchange.trace = request_trace
 
@@ -302,7 +306,7 @@ class Tracer:
         first, second = (read_b3, read_w3c if self._w3c else None) if self._b3 else (read_w3c, read_b3)
         return first(headers) or (second(headers) if second is not None else None) or _NO_CONTEXT
 
-    def _decide(self, exchange: Exchange) -> bool:
+    def _decide(self, exchange: Exchange, *, keeps_id: bool) -> bool:
         """Decide by the request id, which also passes the decision to the following proxies."""
         request_id, headers, route = exchange.request_id, exchange.request.headers, exchange.route
         if route is not None and route.sampling is not None:
@@ -311,7 +315,7 @@ class Tracer:
             return True
         else:
             reason = reason_for(request_id, headers, self._per_ten_thousand)
-        if reason and self.specification.by_request_id:
+        if reason and self.specification.by_request_id and not keeps_id:
             exchange.request_id = set_trace_reason(request_id, reason)
             headers.set(REQUEST_ID, exchange.request_id)
         return bool(reason)
@@ -320,12 +324,14 @@ class Tracer:
 class RequestTrace:
     """The trace of one request: ``Exchange.trace``."""
 
-    __slots__ = ("calls", "incoming", "span", "started", "tracer", "tries", "upstream")
+    __slots__ = ("calls", "incoming", "is_signed", "span", "started", "tracer", "tries", "upstream")
 
     def __init__(self, tracer: Tracer, incoming: PropagatedTraceContext, span: bytes, started: float) -> None:
         self.tracer = tracer
         self.incoming = incoming
         """The trace in the request headers, with the span of the caller."""
+        self.is_signed = False
+        """Whether a signature covers these headers. Then the span of the next host is a child of the caller's."""
         self.span = span
         self.upstream = span
         """The parent for the span of the next host: the current attempt, when attempts have their own spans."""
@@ -358,7 +364,8 @@ class RequestTrace:
         if len(self.tries) < MAX_ATTEMPT_SPANS:
             self.tries.append(_with_outcome(Try(self.upstream, self.started, ended, host, 0), outcome))
         self.started, self.upstream = now, self.tracer.ids.span()
-        self.tracer.write_headers(headers, self, sampled=True)
+        if not self.is_signed:
+            self.tracer.write_headers(headers, self, sampled=True)
 
 
 def _with_outcome(attempt: Try, outcome: ResponseHead | Exception | None) -> Try:

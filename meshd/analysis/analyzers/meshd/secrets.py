@@ -24,7 +24,8 @@ ENTRIES_MISSING: Final = Code(
     "PolicyEntriesMissing",
     Level.WARNING,
     "The Secret of a Password or an AccessList is missing or invalid, or the resource selects workloads that may not "
-    "have its entries. Proxies without the entries deny the requests in its scope.",
+    "have its entries. Proxies without the entries deny the requests in its scope. Or a line with a password cannot be "
+    "used, also in the auth-secret of an Ingress, and its user is refused.",
     "Put the resource and its Secret into the namespace of the workloads. A Password reads the key `auth`, and an "
     "AccessList the key `entries`.",
 )

@@ -28,6 +28,7 @@ from meshd.net.http.headers import (
     ResponseHead,
     value_of,
 )
+from meshd.net.http.signatures import needs_expect
 from meshd.net.http.validation import (
     HOP_BY_HOP,
     MAX_LENGTH_DIGITS,
@@ -320,8 +321,8 @@ def parse_ordinary_request(raw: bytes, *, secure: bool = False, urls: bool = Tru
         length=None if fields.chunked else max(0, fields.length),
         has_length=fields.length >= 0,
         scheme=b"https" if secure else b"http",
-        expect_continue=fields.expects_continue and (fields.chunked or fields.length > 0),
     )
+    head.expect_continue = fields.expects_continue and needs_expect(head)
     if fields.offer:
         head.dropped_upgrade = fields.offer
     return head, not fields.closes
@@ -423,8 +424,9 @@ def parse_request_with_h11(
         scheme=b"https" if secure else b"http",
         version="HTTP/1.0" if is_http10 else "HTTP/1.1",
         upgrade=_requested_upgrade(fields, options, any_upgrade=any_upgrade) if length == 0 and not is_http10 else b"",
-        expect_continue=length != 0 and not is_http10 and any(map(expects_continue, fields.get(b"expect", ()))),
     )
+    is_expecting = not is_http10 and any(map(expects_continue, fields.get(b"expect", ())))
+    head.expect_continue = is_expecting and needs_expect(head)
     if not head.upgrade:
         head.dropped_upgrade = b", ".join(fields.get(b"upgrade", ()))
     keep_alive = b"close" not in options and (not is_http10 or b"keep-alive" in options)

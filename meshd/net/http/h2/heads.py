@@ -28,6 +28,7 @@ from meshd.net.http.headers import (
     websocket_accept,
 )
 from meshd.net.http.limits import HttpLimits
+from meshd.net.http.signatures import needs_expect
 from meshd.net.http.validation import (
     HOP_BY_HOP,
     MAX_STATUS,
@@ -287,7 +288,7 @@ def read_request(fields: list[Field] | None, *, ended: bool, secure: bool, limit
     # The data after it belongs to the tunnel, not to a body.
     length = 0 if upgrade or method == b"CONNECT" else parts.length(ended=ended)
     expect = parts.value(EXPECT)
-    return RequestHead(
+    head = RequestHead(
         method,
         target,
         authority,
@@ -297,9 +298,10 @@ def read_request(fields: list[Field] | None, *, ended: bool, secure: bool, limit
         scheme=b"https" if secure else b"http",
         version="HTTP/2",
         upgrade=upgrade,
-        expect_continue=len(expect) > 0 and expects_continue(expect) and length != 0,
         secrets=parts.secrets,
     )
+    head.expect_continue = len(expect) > 0 and expects_continue(expect) and needs_expect(head)
+    return head
 
 
 def _read_method(field: Field | None) -> bytes:
