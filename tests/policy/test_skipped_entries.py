@@ -13,6 +13,7 @@ from tests.support.builders.documents import documents
 from tests.support.builders.scopes import HASH, resource
 from tests.support.builders.tokens import Signer, basic
 from tests.support.fakes.backends import answer
+from tests.support.features import needs_features
 from tests.support.mesh.nginx import SETTING, ingress, secret
 from tests.support.mesh.proxies import start_proxy
 
@@ -115,7 +116,7 @@ async def test_a_key_of_an_issuer(nursery, autojump_clock, is_fetched, members, 
     assert not reports.text
 
 
-@pytest.mark.needs_features("nginx")
+@needs_features("nginx")
 @pytest.mark.parametrize(("form", "data"), [("auth-file", {"auth": "ann:secret"}), ("auth-map", {"ann": "secret"})])
 def test_the_secret_of_an_ingress(form, data):
     annotations = {"auth-type": "basic", "auth-secret": "a", "auth-secret-type": form}

@@ -332,8 +332,6 @@ def effects_of(part: Any, resources: Collection[str]) -> Iterator[Effect]:
         case TokenRules():
             # The compiler merges all these resources into one filter.
             yield from (Effect(resource) for resource in resources if resource.startswith("RequestAuthentication "))
-        case Quota():
-            yield from _alternatives(part.allowance.name, part.only or ALL_TRAFFIC, Matching.LIMIT)
         case RateLimitService():
             for descriptor in part.descriptors:
                 yield from _alternatives(part.resource, descriptor.only or ALL_TRAFFIC, Matching.LIMIT)
@@ -342,7 +340,7 @@ def effects_of(part: Any, resources: Collection[str]) -> Iterator[Effect]:
 
 
 def _effects_by_name(part: Any, resources: Collection[str]) -> Iterator[Effect]:
-    values = attrs.astuple(part, recurse=False)
+    values = (part.allowance.name,) if isinstance(part, Quota) else attrs.astuple(part, recurse=False)
     if resource := next((value for value in values if isinstance(value, str) and value in resources), ""):
         yield from _alternatives(resource, getattr(part, "only", None) or ALL_TRAFFIC, Matching.LIMIT)
     else:

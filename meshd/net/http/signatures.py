@@ -10,7 +10,7 @@ signatures; RFC 9421 and its predecessor draft-cavage-http-signatures; OAuth 1.0
 from __future__ import annotations
 
 import re
-from typing import Final
+from typing import Final, NamedTuple
 from urllib.parse import unquote_to_bytes
 
 from meshd.net.http.headers import NameGroups, RequestHead
@@ -23,6 +23,15 @@ _LISTED_HEADERS: Final = re.compile(rb'headers=(?:"([^"]*)"|([^,&\s]*))')
 _COMPONENT: Final = re.compile(rb'"([^"]*)"')
 _SHARED_KEY_HEADERS: Final = (b"if-match", b"if-none-match")
 """Those of Azure's fixed list that a proxy might change."""
+
+
+class SignedUrl(NamedTuple):
+    """The URL of a signed request before and after its normalization."""
+
+    received_authority: bytes
+    received_target: bytes
+    authority: bytes
+    target: bytes
 
 
 def is_signed(head: RequestHead) -> bool:

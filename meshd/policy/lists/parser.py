@@ -154,11 +154,12 @@ class _NumberColumn:
         """The entry of a line, with its prefix length if the heading announces one."""
         if entry == line or "/" in entry:
             return entry
-        number = _columns(line)[1]
+        # Data tools write 24.0 in a column that has empty cells.
+        number = _columns(line)[1].removesuffix(".0")
+        if self._heading:
+            return f"{entry}/{number}" if number and _PREFIX_HEADING.fullmatch(self._heading) else entry
         if not (number.isascii() and number.isdigit()):
             return entry
-        if self._heading:
-            return f"{entry}/{number}" if _PREFIX_HEADING.fullmatch(self._heading) else entry
         is_ipv6, address, _ = read_block(entry)
         host_bits = (128 if is_ipv6 else 32) - int(number[:4])
         if host_bits:

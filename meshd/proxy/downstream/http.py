@@ -52,7 +52,7 @@ from meshd.net.http.headers import (
     read_grpc_status,
 )
 from meshd.net.http.relay import MIN_SPLICE_SIZE, next_receiver, relay, splice_body
-from meshd.net.http.signatures import is_signed
+from meshd.net.http.signatures import SignedUrl, is_signed
 from meshd.net.linger import wait_delivered
 from meshd.net.owners import Owner, is_expected, report_bug
 from meshd.policy.headers.edits import ResponseEdits
@@ -81,7 +81,6 @@ from meshd.proxy.http.replies import (
 )
 from meshd.proxy.http.request import ProxyExchange, Tunnel
 from meshd.proxy.http.router import not_found
-from meshd.proxy.http.signed import SignedUrl
 from meshd.proxy.http.upload import finish_upload, is_upload_wanted
 from meshd.proxy.overload import NEW_WORK_SIZE
 from meshd.proxy.passthrough import cancelled_with, dns_error

@@ -21,6 +21,7 @@ from meshd.net.address import Address
 from meshd.net.http.abc import Body, ServerStream
 from meshd.net.http.headers import Headers, ResponseHead
 from meshd.net.http.relay import TunnelEndpoint
+from meshd.net.http.signatures import SignedUrl
 from meshd.net.timers import Timer
 from meshd.protocol.snapshot.names import PASSTHROUGH
 from meshd.proxy.config import CompiledConnectionManager, CompiledSnapshot
@@ -28,7 +29,6 @@ from meshd.proxy.http.body import WHOLE, RequestBody
 from meshd.proxy.http.headers import WAIT_HEADER
 from meshd.proxy.http.replies import ClientGone, Overloaded, RouteTimeout
 from meshd.proxy.http.router import RouteEntry
-from meshd.proxy.http.signed import SignedUrl
 from meshd.proxy.overload import MIN_CREDIT
 from meshd.proxy.runtime import Runtime
 from meshd.proxy.upstream.endpoint import StreamHandle

@@ -7,24 +7,16 @@ claim a signature. So the server gets the client's spelling only if no decision 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 from urllib.parse import unquote_to_bytes
 
 from meshd.net.http.headers import RequestHead
+from meshd.net.http.signatures import SignedUrl
 from meshd.protocol.snapshot.matches import Direction, MatchKind, StringMatch
 
 if TYPE_CHECKING:
     from meshd.protocol.snapshot.filters import FilterSpec
     from meshd.proxy.http.request import ProxyExchange
-
-
-class SignedUrl(NamedTuple):
-    """The URL of a signed request before and after its normalization."""
-
-    received_authority: bytes
-    received_target: bytes
-    authority: bytes
-    target: bytes
 
 
 def compared_url_parts(specifications: Iterable[FilterSpec]) -> frozenset[str]:

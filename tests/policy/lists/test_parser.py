@@ -46,7 +46,7 @@ SAVED = {
     "bits behind the prefix": "192.0.2.7/32\n198.51.100.77/24\n2001:db8::7/32\n",
     "a mask": "192.0.2.7/255.255.255.255\n198.51.100.0/255.255.255.0\n2001:db8::/32",
     "a column of masks": "192.0.2.7,255.255.255.255\n198.51.100.0 255.255.255.0\n2001:db8::;/32",
-    "a column of prefixes": 'Network,Prefix length,why\n192.0.2.7,32,a\n"198.51.100.0","24"\n2001:db8::,32',
+    "a column of prefixes": 'Network,Prefix length,why\n192.0.2.7,,a\n"198.51.100.0","24.0"\n2001:db8::,32',
     "a column of counts": "ip,reports\n192.0.2.7,24\n198.51.100.0/24,8\n2001:db8::/32,1\n192.0.0.0,8",
     "counts without a heading": "192.0.2.7\t24\n224.0.0.0\t3\n203.0.113.9\t2\n198.51.100.0/24\t8\n2001:db8::/32",
     "IPv4 as IPv6": "::ffff:192.0.2.7\n::ffff:198.51.100.0/120\n2001:DB8:0::/32\n",
@@ -223,3 +223,8 @@ def test_no_entry_is_lost(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_only_lists_of_addresses_and_principals_have_headings():
     assert {each for each in EntryType if is_heading("Identity", each)} == {EntryType.ADDRESSES, EntryType.PRINCIPALS}
+
+
+def test_an_invalid_prefix_length_is_not_dropped() -> None:
+    with pytest.raises(ConfigError, match=r"line 2: '192\.0\.2\.0/N/A' is not an IP address"):
+        addresses("address,prefix\n192.0.2.0,N/A\n")
