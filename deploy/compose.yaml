@@ -24,6 +24,7 @@
 #     MESHD_ADAPTERS                   the directory with your Python filters, such as ./adapters
 #     MESHD_LISTS, MESHD_REDIS_LOGINS  the directory with the files of AccessLists and Passwords; the file with Redis passwords
 #     MESHD_CONTROL_CERTIFICATE_TTL    the lifetime of certificates. Other flags of the control plane work in the same way.
+#     MESHD_SIDECAR_LIMIT, MESHD_GATEWAY_LIMIT  the limits of proxies. Of their other flags, only _LOG_LEVEL and _LOG_FORMAT work here.
 #     MESHD_IMAGE                      another image of meshd
 #     MESHD_OPEN_NETWORK               true: containers can reach each other before the agent runs
 
@@ -122,6 +123,9 @@ services:
       MESHD_AGENT_REDIS_LOGINS: ${MESHD_REDIS_LOGINS:+/redis-logins}
       MESHD_AGENT_LOG_LEVEL:
       MESHD_AGENT_LOG_FORMAT:
+      <<: {
+        MESHD_SIDECAR_LIMIT, MESHD_SIDECAR_LOG_LEVEL, MESHD_SIDECAR_LOG_FORMAT,
+        MESHD_GATEWAY_LIMIT, MESHD_GATEWAY_LOG_LEVEL, MESHD_GATEWAY_LOG_FORMAT }
       MESHD_AGENT_STATE: /agent/state
       HTTPS_PROXY: ${MESHD_HTTPS_PROXY:-}
       NO_PROXY: ${MESHD_NO_PROXY:-}

@@ -133,6 +133,8 @@ class ProxySettings:
     """The changed limits of ``--limit``. Others have the default of the role."""
     default_limits: tuple[Setting, ...] = ()
     """The defaults of its platform, which the configuration can change."""
+    default_variables: tuple[tuple[str, str], ...] = ()
+    """The same for the variables of a ProxyConfig."""
     adapters: Path | None = None
     """The directory with this machine's Python files for policies; None: no such code runs."""
     lists: Path | None = None

@@ -68,3 +68,25 @@ def test_settings_need_no_restart_of_a_container(tmp_path):
         engine.run("echo 0.0.0.0/0 >>lists/blocked.txt")
         engine.until(STATUS, "403")
         assert engine.run(started_at) == before
+
+
+def test_the_env_file_has_the_defaults_of_proxies(tmp_path):
+    variables = (
+        "MESHD_GATEWAY_LIMIT=max-headers=500\nMESHD_SIDECAR_LIMIT=max-headers=500\nMESHD_SIDECAR_LOG_LEVEL=debug\n"
+    )
+    with started(tmp_path, RELEASE) as engine:
+        engine.run("umask 022; cat >.env; mkdir -p lists", SETTINGS)
+        engine.run("mv deploy/compose.yaml .; docker compose up --detach --wait")
+        log_in(engine)
+        engine.run("mkdir shop; cd shop; cat >compose.yaml; docker compose up --detach", SHOP)
+        engine.until(f"{STATUS} {MANY_HEADERS}", "431")
+
+        engine.run("cat >>.env; docker compose up --detach --wait; docker restart shop-worker-1", variables)
+        engine.until(f"{STATUS} {MANY_HEADERS}", "200")
+        engine.until(f"{STATUS} >/dev/null; docker exec shop-worker-1 wget -qO- http://worker/; {PROXY_LOG}", " DEBUG ")
+        assert " DEBUG " not in engine.run("docker logs meshd-mesh-gateway 2>&1")
+
+        lower = "{environmentVariables: {MESHD_GATEWAY_LIMIT: max-headers=100}}"
+        config = resource("ProxyConfig", "mesh", lower, namespace="istio-system", api="networking.istio.io/v1beta1")
+        engine.run(f"{LAPTOP} apply --wait -f -", config)
+        engine.until(f"{STATUS} {MANY_HEADERS}", "431")

@@ -20,6 +20,7 @@ from meshd.app.settings import ProxySettings
 from meshd.errors import ConfigError, ProblemKind, RuntimeProblem
 from meshd.net.owners import Contained, Owner
 from meshd.protocol.snapshot.root import Snapshot
+from meshd.protocol.snapshot.variables import merge_variables
 from meshd.proxy.engine import Engine
 from meshd.telemetry.metrics.process import ProcessMetrics
 
@@ -77,7 +78,8 @@ class SnapshotApplier:
 
         # First come the steps that can reject it.
         _check_mode(snapshot, settings)
-        variables = () if snapshot.process is None else snapshot.process.variables
+        configured = {} if snapshot.process is None else dict(snapshot.process.variables)
+        variables = tuple(merge_variables(dict(settings.default_variables), configured).items())
         wanted = self.current if variables == self.current.variables else self._settings_with(variables)
         adapted = with_flags(self._role.adapt(snapshot), wanted.settings)
         # A part that cannot run fails alone, except at the start of a proxy with files, whose operator is watching.

@@ -25,6 +25,13 @@ def is_live(name: str) -> bool:
     return name == CERTIFICATE_TTL or flag_of(name) in {LIMIT, LOG_LEVEL, LOG_FORMAT}
 
 
+def live_variables(environ: Mapping[str, str], prefix: str) -> dict[str, str]:
+    """The variables with this prefix that have a value, and that a running proxy applies."""
+    return {
+        name: value for name, value in sorted(environ.items()) if name.startswith(prefix) and is_live(name) and value
+    }
+
+
 def merge_variables(general: Mapping[str, str], specific: Mapping[str, str]) -> dict[str, str]:
     """A specific value replaces a general one. A list of limits only replaces those that it names."""
     merged = {**general, **specific}

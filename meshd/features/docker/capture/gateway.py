@@ -190,7 +190,8 @@ class DockerGateway:
         ports = dict(zip(GATEWAY_PORTS.values(), (settings.http_port, settings.https_port), strict=True))
         ipv6_ports = ports if is_wildcard_host(host) else {}
         owner = f"{self.context.image} {host} {settings.http_port} {settings.https_port}"
-        owner = " ".join(filter(None, (owner, *self.context.mounts, settings.tunnel_address)))
+        variables = proxies.setting_variables(is_gateway=True)
+        owner = " ".join(filter(None, (owner, *self.context.mounts, settings.tunnel_address, *variables)))
         present = await engine.inspect_running(self.name)
         if present is not None and present.labels.get(OWNER) == owner:
             # It usually has these ports already, but an earlier agent may have ended before it sent them.

@@ -36,6 +36,7 @@ from meshd.net.network import SocketNetwork, open_listener
 from meshd.net.owners import Contained, Owner, run_owned
 from meshd.net.tcp import Pipes, relay_until_end
 from meshd.protocol.messages.proxy import write
+from meshd.protocol.snapshot.variables import GATEWAY_PREFIX, SIDECAR_PREFIX, live_variables
 from meshd.units import SECONDS
 
 NO_UPDATES: Final = {"com.centurylinklabs.watchtower.enable": "false"}
@@ -113,7 +114,7 @@ async def create_proxy(
     body = {
         **settings,
         "Entrypoint": [*LAUNCHER, PROXY_PROGRAM],
-        "Env": [f"{messages.PLAN_VARIABLE}={write(plan).decode()}", *inherited_variables()],
+        "Env": [f"{messages.PLAN_VARIABLE}={write(plan).decode()}", *inherited_variables(is_gateway=plan.is_gateway)],
         "User": f"{user}:{user}",
         "Labels": {ROLE: "gateway" if plan.is_gateway else "sidecar", **settings["Labels"]},
         "HostConfig": {**settings["HostConfig"], "Binds": context.mounts.binds, **confinement(user)},
@@ -137,10 +138,16 @@ async def complete_plan(context: ProxyContext, plan: ProxyPlan) -> ProxyPlan:
     )
 
 
-def inherited_variables() -> list[str]:
+def inherited_variables(*, is_gateway: bool = False) -> list[str]:
     """The variables of the agent that each proxy gets."""
     forward_proxy = (f"{variable}={value}" for variable in PROXY_VARIABLES if (value := os.environ.get(variable)))
-    return [*switch.as_assignments(), *forward_proxy]
+    return [*switch.as_assignments(), *forward_proxy, *setting_variables(is_gateway=is_gateway)]
+
+
+def setting_variables(*, is_gateway: bool) -> list[str]:
+    """Those with the limits and log settings of the gateway, or of all sidecars."""
+    variables = live_variables(os.environ, GATEWAY_PREFIX if is_gateway else SIDECAR_PREFIX)
+    return [f"{name}={value}" for name, value in variables.items()]
 
 
 def confinement(user: int) -> dict[str, Any]:

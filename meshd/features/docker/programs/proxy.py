@@ -52,6 +52,7 @@ from meshd.protocol.snapshot import filters
 from meshd.protocol.snapshot.listener import FilterChain
 from meshd.protocol.snapshot.names import BLACK_HOLE, PASSTHROUGH, VIRTUAL_INBOUND, VIRTUAL_OUTBOUND
 from meshd.protocol.snapshot.root import Snapshot
+from meshd.protocol.snapshot.variables import GATEWAY_PREFIX, SIDECAR_PREFIX, live_variables
 from meshd.proxy.config import CompiledSnapshot
 from meshd.proxy.flags import Setting
 from meshd.units import MIB, SECONDS
@@ -383,11 +384,13 @@ def _open_proxy(
 
 def _common_settings(plan: ProxyPlan, directory: Path) -> dict[str, Any]:
     """Fields of ``ProxySettings``."""
+    variables = live_variables(os.environ, GATEWAY_PREFIX if plan.is_gateway else SIDECAR_PREFIX)
     return {
         "control": ControlAccess(plan.control, plan.token, plan.trust_bundle),
         "workload": Workload(plan.namespace, plan.service_account, plan.service, plan.labels),
         "state": directory,
         "default_limits": LIMITS,
+        "default_variables": tuple(variables.items()),
         "adapters": Path(messages.ADAPTERS_DIRECTORY) if plan.has_adapters else None,
         "lists": Path(messages.LISTS_DIRECTORY) if plan.has_lists else None,
         "redis_logins": Path(messages.REDIS_LOGINS_FILE) if plan.has_redis_logins else None,

@@ -145,6 +145,8 @@ async def test_without_a_sidecar_the_output_has_the_reason_and_connections_end(o
 @pytest.mark.parametrize("labels", [{}, {OWNER: "db"}, {ROLE: "cleaner"}])
 async def test_a_proxy_has_no_privileges_and_replaces_only_another_proxy(autojump_clock, monkeypatch, labels):
     monkeypatch.setenv("HTTPS_PROXY", "squid:3128")
+    for name in ("MESHD_SIDECAR_LIMIT", "MESHD_SIDECAR_TOKEN", "MESHD_GATEWAY_LIMIT"):
+        monkeypatch.setenv(name, "a")
     engine = AsyncMock(inspect=AsyncMock(return_value=container("taken", labels)))
     db = container("db", LABELLED | {SERVICE_ACCOUNT: "account", "version": "1", OWN_PROXY: "true"})
     captured = CapturedContainer(
@@ -159,6 +161,7 @@ async def test_a_proxy_has_no_privileges_and_replaces_only_another_proxy(autojum
     settings = [body["HostConfig"][each] for each in ("CapDrop", "SecurityOpt", "ReadonlyRootfs", "NetworkMode")]
     assert (body["User"], settings) == ("65523:65523", [["ALL"], ["no-new-privileges"], True, "container:db"])
     assert "HTTPS_PROXY=squid:3128" in body["Env"]
+    assert [each for each in body["Env"] if each.endswith("=a")] == ["MESHD_SIDECAR_LIMIT=a"]
     plan = json.loads(body["Env"][0].partition("=")[2])
     assert (plan["namespace"], plan["service_account"], dict(plan["labels"])["version"]) == ("shop", "account", "1")
 
