@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import attrs
 
@@ -57,7 +57,7 @@ class NamedCaller(NamedTuple):
         return Identity(namespace=self.value) if self.field == NAMESPACES else Identity(trust_domain=self.value)
 
 
-def named_callers(value: object, path: Path = ("spec",)) -> Iterator[NamedCaller]:
+def named_callers(value: Any, path: Path = ("spec",)) -> Iterator[NamedCaller]:
     """Those of a resource, or of its part at a path."""
     if isinstance(value, Source):
         for field in IDENTITY_FIELDS:

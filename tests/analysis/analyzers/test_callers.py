@@ -8,6 +8,8 @@ import typing
 import attrs
 import pytest
 
+from meshd.analysis.traffic.gaps import GapSearch
+from meshd.analysis.traffic.proposals.checks import config_pair
 from meshd.config.documents.source import read_entries
 from meshd.config.extensions.registry import KINDS
 from meshd.config.kinds.security import CALLER_FIELDS, IDENTITY_FIELDS, Source, field_names
@@ -17,6 +19,7 @@ from meshd.config.yaml.loader import Loader
 from meshd.protocol.snapshot import rules
 from tests.support.builders.documents import documents
 from tests.support.builders.resources import app_policy, joined, peer_authentication, resource
+from tests.support.builders.traffic import GET, SERVICES, configuration
 from tests.support.findings import analyzed, sidecar
 
 VALUES = {
@@ -113,3 +116,13 @@ def test_a_typo_is_found_in_the_kinds_of_meshd(kind, spec):
     assert caller.identity("default")._replace(trust_domain="") == Identity("", "default", "wroker")
     assert document.has(caller.path)
     assert any(each.message.endswith("worker?") for each in findings_of(text))
+
+
+@each_field
+@pytest.mark.parametrize("form", ["field", "condition"])
+def test_a_change_is_tried_with_the_caller_of_each_form(field, form):
+    value = VALUES[field.name][0]
+    rule = FORMS[form].format(field=field, value=value)
+    denial = documents(resource("AuthorizationPolicy", "a", f"{{action: DENY, rules: [{{{rule}}}]}}"))
+    before, after = config_pair(configuration(SERVICES), denial, None)
+    assert GapSearch(before, after, lambda: False).endangered([GET.service])

@@ -168,6 +168,11 @@ KINDS = {
         policy("rules: [{when: [{key: source.principal, values: [cluster.local/ns/shop/sa/NAME]}]}]"),
         account("NAME"),
     ),
+    "account in a condition": (
+        "IST0101",
+        policy("rules: [{when: [{key: source.serviceAccount, values: [NAME]}]}]"),
+        account("NAME"),
+    ),
     "workload's account": ("IST0101", deployment("a", "app: a", "serviceAccountName: NAME", **HERE), account("NAME")),
     "policy's selector": (
         "IST0101",
