@@ -1,4 +1,4 @@
-"""The guarantee Contained for the tasks of ``--workers``, ``--envoy`` and Kubernetes."""
+"""Failures stay isolated in the tasks of ``--workers``, ``--envoy`` and Kubernetes."""
 
 from functools import partial
 

@@ -25,7 +25,7 @@ from meshd.protocol.snapshot.listener import DownstreamTls
 from meshd.proxy.downstream.context import AdmittedConnection, DownstreamContext
 
 REVIEW_INTERVAL: Final = 0.5
-"""Seconds. Two intervals must fit into the 2 s that the guarantee "Current" adds to the drain time."""
+"""Seconds. Two intervals must fit into the 2 s that the guarantee for open connections adds to the drain time."""
 
 
 @attrs.define(eq=False)

@@ -9,5 +9,5 @@ its own, which the sidecar opens with a ticket. So the kernel does the flow cont
 * ``proof.py`` checks the address of a sidecar before the gateway relays a call to it.
 
 Callers name an instance as they do at an east-west gateway (``proxy/upstream/``). Only proxies with ``--tunnel`` or
-``--tunnels`` import this package, through ``app/proxy/tunnels.py``. ``docs/reference/tunnels.md`` describes the protocol.
+``--tunnels`` import this package, through ``app/proxy/tunnels.py``. ``docs/develop/tunnel-protocol.md`` describes the protocol.
 """

@@ -1,4 +1,4 @@
-"""The guarantees Whole, Once and Current hold in generated scenarios. docs/develop/tests.md describes the simulation."""
+"""The guarantees for traffic hold in generated scenarios. docs/develop/tests.md describes the simulation."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """Finds the services whose calls got worse, and when that began. Pure.
 
 The last seconds or minutes are compared with the hour before them: for the whole service, and for each of its callers,
-instances and routes. There are three rules, which ``docs/reference/incidents.md`` states for users:
+instances and routes. There are three rules:
 
 - Errors count if their share has risen.
 - Slow and hanging calls count as far as routes have got worse, each compared with itself.
