@@ -40,23 +40,30 @@ class Variables:
 def read_variables(variables: Iterable[tuple[str, str]]) -> Variables:
     """An invalid limit does not affect the others, because a newer control plane may know more of them."""
     limits: list[Setting] = []
-    level, log_format, ttl = "", "", 0
+    chosen = Variables()
     problems = {}
     for name, value in variables:
-        flag = flag_of(name)
-        for word in value.split() if flag == LIMIT else filter(None, [value.strip()]):
+        is_list = flag_of(name) == LIMIT
+        for word in value.split() if is_list else filter(None, [value.strip()]):
             try:
-                if flag == LIMIT:
+                if is_list:
                     limits.append(parse(word))
-                elif flag == LOG_LEVEL:
-                    level = _choice(word, LOG_LEVELS)
-                elif flag == LOG_FORMAT:
-                    log_format = _choice(word, LOG_FORMATS)
-                elif name == CERTIFICATE_TTL:
-                    ttl = _certificate_ttl(word)
+                else:
+                    chosen = _with_value(chosen, name, word)
             except ConfigError as error:
                 problems[name] = error.message
-    return Variables(tuple(limits), level, log_format, ttl, problems)
+    return attrs.evolve(chosen, limits=tuple(limits), problems=problems)
+
+
+def _with_value(variables: Variables, name: str, value: str) -> Variables:
+    flag = flag_of(name)
+    if flag == LOG_LEVEL:
+        return attrs.evolve(variables, log_level=_choice(value, LOG_LEVELS))
+    if flag == LOG_FORMAT:
+        return attrs.evolve(variables, log_format=_choice(value, LOG_FORMATS))
+    if name == CERTIFICATE_TTL:
+        return attrs.evolve(variables, certificate_ttl=_certificate_ttl(value))
+    return variables
 
 
 def _choice(text: str, choices: Sequence[str]) -> str:

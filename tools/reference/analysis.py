@@ -60,7 +60,7 @@ Gateways and hosts:
 | any other directory in a Git repository | incomplete |
 | other files, directories and standard input | complete |
 
-With complete input, the defaults apply wherever a resource is absent. For example, mutual TLS is PERMISSIVE without a PeerAuthentication.
+With complete input, the defaults apply wherever a resource is absent. For example, a workload without an AuthorizationPolicy accepts every request.
 
 With incomplete input, a finding about something absent is an Info, unless the files contradict the reference:
 
