@@ -18,7 +18,6 @@ from typing import Final
 
 from meshd.disk import files
 from meshd.errors import DirectoryError, describe_os_error
-from meshd.grouping import grouped
 from meshd.units import KIB, MIB
 
 REPLACED_FILES: Final = "replaced-files"
@@ -42,11 +41,8 @@ def keep_copies(directory: Path, contents: Mapping[str, bytes], now: float) -> P
         # The copies may have secrets, and a state directory may be inside a repository.
         files.write_if_changed(files.ensure_directory(directory) / ".gitignore", b"*\n")
         copies = Path(tempfile.mkdtemp(prefix=prefix, dir=directory.absolute()))
-        by_parent = grouped((Path(name).parent, (Path(name).name, data)) for name, data in contents.items())
-        for parent, named in by_parent.items():
-            files.write_all(files.ensure_directory(copies / parent), dict(named))
-        for path in {directory, *(copies / each for name in contents for each in Path(name).parent.parents)}:
-            files.flush_directory(path)
+        files.write_tree(copies, contents)
+        files.flush_directory(directory)
     except OSError as error:
         raise DirectoryError(describe_os_error(error), origin=str(directory)) from error
     _remove_oldest(copies)

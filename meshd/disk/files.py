@@ -14,12 +14,12 @@ import pwd
 import re
 import secrets
 import stat
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from functools import partial
 from pathlib import Path
 
 from meshd.disk.deadlines import DISKS, DiskStalled
-from meshd.errors import DirectoryError
+from meshd.errors import DirectoryError, describe_os_error
 from meshd.units import MIB
 
 MAX_FILE_SIZE = 4 * MIB
@@ -160,7 +160,7 @@ def is_disk_full(error: OSError) -> bool:
 
 
 def write_all(directory: Path, files: Mapping[str, bytes]) -> None:
-    """Replace files of one directory, each atomically.
+    """Replace files by their paths below a directory, each atomically. Their directories must exist.
 
     Raises:
         OSError: as for ``write``; some files may be written.
@@ -181,7 +181,29 @@ def write_all(directory: Path, files: Mapping[str, bytes]) -> None:
     finally:
         for temporary in written.values():
             _unlink(temporary)
-    flush_directory(directory)
+    for parent in _parents(files):
+        flush_directory(directory / parent)
+
+
+def write_tree(directory: Path, files: Mapping[str, bytes]) -> None:
+    """``write_all`` that creates the private directories of the files.
+
+    Raises:
+        DirectoryError: a file or directory cannot be written.
+    """
+    parents = _parents(files)
+    for parent in sorted(parents):
+        ensure_directory(directory / parent)
+    try:
+        write_all(directory, files)
+        for ancestor in {ancestor for parent in parents for ancestor in Path(parent).parents}:
+            flush_directory(directory / ancestor)
+    except OSError as error:
+        raise DirectoryError(describe_os_error(error), origin=str(directory)) from error
+
+
+def _parents(names: Iterable[str]) -> set[str]:
+    return {name.rpartition("/")[0] for name in names}
 
 
 def create(path: Path, data: bytes) -> bool:

@@ -183,9 +183,13 @@ class WritableDirectory:
 
     def _commit(self, texts: Mapping[str, bytes | None], expected: Mapping[str, str]) -> None:
         moves: list[Move] = []
+        flush_each = len(texts) <= files.MAX_SEPARATE_WRITES
         try:
             for file, (name, text) in {self.file_of(*each): each for each in texts.items()}.items():
-                moves.append(_stage(file, text, expected.get(name, ""), self.layout.directory_of(name)))
+                root = self.layout.directory_of(name)
+                moves.append(_stage(file, text, expected.get(name, ""), root, flush=flush_each))
+            if not flush_each:
+                os.sync()
             # The content of a link must be compared before its target changes.
             moves.sort(key=lambda move: -_link_depth(Path(move.file)))
             self._write_journal(moves)
@@ -294,12 +298,12 @@ def _link_depth(file: Path) -> int:
     return depth
 
 
-def _stage(file: Path, text: bytes | None, before: str, root: Path) -> Move:
+def _stage(file: Path, text: bytes | None, before: str, root: Path, *, flush: bool) -> Move:
     """Put the new text and the old file under hidden names beside the file."""
     staged = ""
     if text is not None:
         make_directories(file.parent)
-        staged = str(write_staged(file, text, root))
+        staged = str(write_staged(file, text, root, flush=flush))
     elif not os.access(file.parent, os.W_OK):
         raise PermissionError(errno.EACCES, "permission denied", str(file))
     try:

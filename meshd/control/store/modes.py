@@ -52,7 +52,7 @@ def has_secrets(text: bytes) -> bool:
     return bool(secrets_in(values)) or mask_text(comments) != comments
 
 
-def write_staged(file: Path, text: bytes, root: Path) -> Path:
+def write_staged(file: Path, text: bytes, root: Path, *, flush: bool = True) -> Path:
     """Write the next content of a file in the store ``root`` under a hidden name, with its final permissions.
 
     Raises:
@@ -63,7 +63,8 @@ def write_staged(file: Path, text: bytes, root: Path) -> Path:
     except FileNotFoundError:
         old = None
     is_private = has_secrets(text)
-    staged = files.write_temporary(file, text, mode=DEFAULT_MODE if old is None and not is_private else PRIVATE_MODE)
+    mode = DEFAULT_MODE if old is None and not is_private else PRIVATE_MODE
+    staged = files.write_temporary(file, text, flush=flush, mode=mode)
     try:
         owner = old or file.parent.stat()
         _give_to(staged, owner)
@@ -82,6 +83,8 @@ def write_staged(file: Path, text: bytes, root: Path) -> Path:
 
 def make_directories(directory: Path) -> None:
     """Create a directory and its parents. Those of root get the owner of their parent. Raises OSError."""
+    if directory.exists():
+        return
     for missing in reversed([path for path in (directory, *directory.parents) if not path.exists()]):
         missing.mkdir(exist_ok=True)
         _give_to(missing, missing.parent.stat())

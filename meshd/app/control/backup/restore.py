@@ -184,8 +184,8 @@ class Restore:
         if not changes:
             self.options.report(f"the configuration in {store.place} already has everything in the backup")
             return {}, []
-        if kept := self._kept_names(store, changes, present):
-            readable = {name: changes[name] for name in kept if not is_within(name, unreadable)}
+        if kept := set(self._kept_names(store, changes, present)):
+            readable = {name: changes[name] for name in changes if name in kept and not is_within(name, unreadable)}
             self._report_differences(store, readable, present)
             changes = {name: text for name, text in changes.items() if name not in kept}
             unreadable = {name: reason for name, reason in unreadable.items() if _is_separate(store, name)}

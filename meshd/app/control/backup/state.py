@@ -80,11 +80,6 @@ def _complete_lines(data: bytes) -> bytes:
     return data[: data.rfind(b"\n") + 1]
 
 
-def _write_state(directory: Path, state: Files) -> None:
-    for name, data in state.items():
-        files.write(files.ensure_directory((directory / name).parent) / Path(name).name, data)
-
-
 def _is_compared(name: str) -> bool:
     """Whether a file must fit the others. Each new certificate changes ``in-use``."""
     return name == SIGNING_ROOT or (is_shared_name(name) and not name.startswith("in-use/"))
@@ -143,7 +138,7 @@ class DirectoryState:
         directory.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         staged, old = Path(tempfile.mkdtemp(prefix=".restore-", dir=directory.parent)), ""
         try:
-            _write_state(staged, backup.state)
+            files.write_tree(staged, backup.state)
             write_location(staged, self.location)
             if directory.exists() and any(directory.iterdir()):
                 old = str(directory.rename(directory.with_name(f"{directory.name}.{suffix}")))
@@ -226,7 +221,7 @@ class RemoteState:
         """
         async with self._open() as copy:
             store, mesh = copy.store, backup.mesh or secrets.token_hex(8)
-            _write_state(copy.folder.state, backup.state)
+            files.write_tree(copy.folder.state, backup.state)
             if isinstance(store.client, SecretClient):
                 await create_namespace(store.client.server, {"metadata": {"name": store.client.namespace}})
             (replaced, _), before = await store.read_change_log(), await store.read_keys()
