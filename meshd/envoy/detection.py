@@ -43,7 +43,7 @@ def may_carry_requests(listener: Listener, chain: FilterChain) -> bool:
     port = chain.match.destination_port
     if listener.direction is not Direction.INBOUND or chain.tcp is None:
         return False
-    return any(other.http is not None and other.match.destination_port == port for other in listener.chains)
+    return any(other.http is not None for other in listener.chains_by_port.get(port, ()))
 
 
 def checks_requests(chain: FilterChain) -> bool:

@@ -19,6 +19,7 @@ from meshd.analysis.protections.examples import match_examples
 from meshd.config.kinds.security import CALLER_FIELDS, IDENTITY_FIELDS, IDENTITY_KEYS
 from meshd.net.address import Address
 from meshd.net.http.headers import RequestHead
+from meshd.policy.authz.index import Keys
 from meshd.policy.authz.rules import Test, compile_rule, compile_scope
 from meshd.policy.scopes import scoped_filter
 from meshd.protocol.snapshot.filters import (
@@ -174,6 +175,13 @@ class Effect:
     def matches_operation(self) -> Test:
         """The proxy's test of the host, the port, the method and the path."""
         return self._compile(AuthorizationRule(operations=self.rule.operations))
+
+    @property
+    def operation_keys(self) -> Keys:
+        """The values by which an index finds the requests of ``matches_operation``."""
+        return compile_rule(
+            AuthorizationRule(operations=self.rule.operations), self.resource, 0, http=True, denies=True
+        ).keys
 
     @cached_property
     def matches_url_of_rule(self) -> Test:

@@ -25,7 +25,9 @@ from meshd.config.kinds.problems import ANY_RESOURCE, Level, Problem
 from meshd.config.kinds.security import Action, AuthorizationPolicy, RequestAuthentication, Rule
 from meshd.config.model.resource import selector_labels
 from meshd.config.yaml.document import Path
+from meshd.policy.authz.index import find_first
 from meshd.protocol.snapshot.matches import StringMatch
+from meshd.protocol.snapshot.rules import Operation
 from meshd.request.exchange import Exchange
 from meshd.text import first_names
 
@@ -187,10 +189,17 @@ class RuleCheck:
         undecided = set(range(len(self._policy.resource.rules))) or {-1}
         overriding: dict[int, Effect] = {}
         for proxy, entrance in self._distinct_entrances():
+            by_reach: dict[tuple[bool, bool], _OpenRules] = {}
             for effect in entrance.effects.get(str(self._policy), ()):
                 if effect.index not in undecided or not effect.rule.includes_port(entrance.port or UNDECLARED_PORT):
                     continue
-                if other := self._overriding_effect(effect, proxy, entrance):
+                # ``_may_override`` reads no more of an effect than this.
+                reach = (effect.admits_everyone, effect.admits_everyone and effect.has_all_requests)
+                if reach not in by_reach:
+                    by_reach[reach] = _OpenRules(
+                        [each for each in entrance.open_effects if self._may_override(each, effect)]
+                    )
+                if other := self._overriding_effect(effect, by_reach[reach], proxy, entrance):
                     overriding.setdefault(effect.index, other)
                 else:
                     undecided.discard(effect.index)
@@ -230,18 +239,19 @@ class RuleCheck:
                     seen.add(id(entrance))
                     yield proxy, entrance
 
-    def _overriding_effect(self, effect: Effect, proxy: KnownProxy, entrance: Entrance) -> Effect | None:
+    def _overriding_effect(
+        self, effect: Effect, others: _OpenRules, proxy: KnownProxy, entrance: Entrance
+    ) -> Effect | None:
         """One of the rules that together admit all requests of a rule, whoever sends them."""
-        others = [other for other in entrance.open_effects if self._may_override(other, effect)]
-        if not others:
+        if not others.effects:
             return None
-        is_own = all(other.resource == effect.resource for other in others)
+        is_own = others.resources == {effect.resource}
         entrances = self._coverage.compile(proxy).entrances
         served = [each.sample_host for each in entrances] if proxy.is_gateway and is_own else [ANY_LABEL]
         overriding = None
-        for number, request in enumerate(_requests(effect, others, served, entrance)):
+        for number, request in enumerate(_requests(effect, others.excluding, served, entrance)):
             if effect.index < 0 or effect.matches_operation(request):
-                overriding = next((other for other in others if other.matches_operation(request)), None)
+                overriding = others.first_matching(request)
                 if overriding is None or number >= MAX_SAMPLES:
                     return None
         return overriding
@@ -249,7 +259,7 @@ class RuleCheck:
     def _may_override(self, other: Effect, effect: Effect) -> bool:
         """A public path is no restriction, and a public workload is an exception from a wider policy."""
         if other.resource == effect.resource:
-            return other.index != effect.index and not effect.admits_everyone
+            return not effect.admits_everyone
         if effect.admits_everyone and (effect.has_all_requests or not other.has_all_requests):
             return False
         exception, root = self._coverage.policy_named(other.resource), self._coverage.mesh.root_namespace
@@ -272,6 +282,17 @@ class RuleCheck:
         return OPEN_TO_EVERYONE.problem(path, f"{subject} refuses nothing, because {cause}; {fix}")
 
 
+class _OpenRules:
+    """ALLOW rules for all callers, with an index of their operations."""
+
+    def __init__(self, effects: Sequence[Effect]) -> None:
+        self.effects = effects
+        self.resources = {effect.resource for effect in effects}
+        operations = (effect.operation for effect in effects)
+        self.excluding = [each for each in operations if each.not_hosts or each.not_methods or each.not_paths]
+        self.first_matching = find_first([(each, each.matches_operation, each.operation_keys) for each in effects])
+
+
 def _admits_callers(entrance: Entrance) -> bool:
     """Whether an ALLOW rule can match at its port."""
     rules = (effect for listed in entrance.effects.values() for effect in listed if effect.index >= 0)
@@ -286,11 +307,10 @@ def _needs_token(rule: Rule) -> bool:
 
 
 def _requests(
-    effect: Effect, others: Sequence[Effect], served: Sequence[str], entrance: Entrance
+    effect: Effect, excluding: Sequence[Operation], served: Sequence[str], entrance: Entrance
 ) -> Iterator[Exchange]:
     """A request for each combination of the values that the rules distinguish. Unnamed values come first."""
     own = effect.operation
-    excluding = [other.operation for other in others]
     hosts = _texts(own.hosts, ANY_LABEL) or [*served]
     hosts += _texts((match for each in excluding for match in each.not_hosts), ANY_LABEL)
     methods = _texts(own.methods, _ANY_METHOD) or [_ANY_METHOD]

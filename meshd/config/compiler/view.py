@@ -452,16 +452,15 @@ class ProxyView:
             entry = known_service(service.host, numbers, partial(self._subsets, service), routed)
             if entry is not None:
                 services.append(entry)
-        unusable = tuple(self._unusable_authorizers(rule))
         return Destinations(
-            tuple(ports),
-            tuple(aliases),
-            tuple(hashed),
+            Map(ports),
+            Map(aliases),
+            frozenset(hashed),
             self.retries,
-            tuple(sessions),
-            tuple(services),
-            unusable,
-            tuple(splits),
+            Map(sessions),
+            Map((each.host, each) for each in services),
+            Map(self._unusable_authorizers(rule)),
+            Map(splits),
             tuple(cookies),
         )
 

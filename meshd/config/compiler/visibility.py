@@ -25,6 +25,7 @@ from meshd.config.model.routing.rules import (
     virtual_services,
 )
 from meshd.config.model.routing.scope import Egress, Imports, SidecarScope, scope_of
+from meshd.grouping import grouped
 from meshd.incremental.dataflow import Fields, Updatable
 from meshd.protocol.snapshot.diff import Replacements, find_replacements
 
@@ -85,7 +86,10 @@ class _IsImported:
 
     @cached_property
     def _imports(self) -> list[Imports]:
-        return [Imports.of(each, self.namespace) for each in self.hosts]
+        # An exclusion applies only to its listener. All other listeners can be checked at once.
+        by_exclusions = grouped((any(host.startswith("~") for host in each), each) for each in self.hosts)
+        together = [host for each in by_exclusions.get(False, ()) for host in each]
+        return [Imports.of(each, self.namespace) for each in (together, *by_exclusions.get(True, ()))]
 
     def __call__(self, member: Service | Rule) -> bool:
         if isinstance(member, Service):

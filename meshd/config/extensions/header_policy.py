@@ -23,6 +23,7 @@ from meshd.config.validation import fields
 from meshd.config.validation.matches import check_headers, check_http_match
 from meshd.config.validation.virtual_service import check_no_claims, check_redirect_target, check_rewrite
 from meshd.config.yaml.document import Document, Path
+from meshd.grouping import first_positions
 from meshd.net.http.headers import is_grpc_or_web
 from meshd.protocol.snapshot import filters
 from meshd.protocol.snapshot.matches import RouteMatch
@@ -171,8 +172,9 @@ def _check_error_page(page: ErrorPage, path: Path) -> Iterator[Problem]:
 
 
 def _check_compression(compression: Compression, path: Path) -> Iterator[Problem]:
+    first = first_positions(compression.algorithms)
     for index, algorithm in enumerate(compression.algorithms):
-        if algorithm in compression.algorithms[:index]:
+        if first[algorithm] < index:
             yield error((*path, "algorithms", index), f"{algorithm} appears twice")
     for name_path, name in with_paths(compression.contentTypes, *path, "contentTypes"):
         if not CONTENT_TYPE.fullmatch(name):

@@ -21,6 +21,7 @@ from meshd.config.validation import fields
 from meshd.config.validation.security import check_dry_run_value, check_rule_conditions
 from meshd.config.yaml.document import Document, Path
 from meshd.errors import ConfigError
+from meshd.grouping import first_positions
 from meshd.policy.limits.attributes import ATTRIBUTES, PARAMETERIZED_ATTRIBUTES, PRINCIPAL, reader_of
 from meshd.protocol.snapshot import filters
 
@@ -161,9 +162,10 @@ def _check_limit(limit: Limit, path: Path) -> Iterator[Problem]:
 def validate_attributes(attributes: tuple[str, ...], path: Path) -> Iterator[Problem]:
     """The attributes by which requests are counted."""
     yield from fields.check_count(attributes, MAX_ATTRIBUTES, path, "attributes")
+    first = first_positions(attributes)
     for index, attribute in enumerate(attributes):
         yield from _check_attribute(attribute, (*path, index))
-        if attribute in attributes[:index]:
+        if first[attribute] < index:
             yield error((*path, index), f'"{attribute}" appears twice')
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import ipaddress
 import re
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from functools import cached_property
 from typing import Final, Generic, Protocol, TypeVar
 
@@ -112,16 +112,15 @@ def namespace_of(host: str) -> str:
     return "" if name == host else name.rpartition(".")[2]
 
 
-def is_visible(export_to: tuple[str, ...], owner: str, viewer: str) -> bool:
+def is_visible(export_to: Collection[str], owner: str, viewer: str) -> bool:
     """Whether an object of the namespace ``owner`` is visible in the namespace ``viewer``.
 
-    An empty list means ``*``; ``.`` is the owner's own namespace, ``~`` means no namespace.
+    An empty list means ``*``; ``.`` is the owner's own namespace, ``~`` means no namespace. To ask for many
+    viewers, pass a set.
     """
-    if not export_to:
+    if not export_to or "*" in export_to:
         return True
-    return any(
-        entry == "*" or (entry == "." and owner == viewer) or entry == viewer for entry in export_to if entry != "~"
-    )
+    return (viewer in export_to and viewer != "~") or (viewer == owner and "." in export_to)
 
 
 def domains(host: str, viewer: str) -> tuple[str, ...]:

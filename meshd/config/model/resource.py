@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import cached_property
 from typing import Any, Final, Generic, TypeVar
 
 import attrs
@@ -106,6 +107,11 @@ class NamedResource(Generic[Resource]):
     """For the Gateways of the same Ingresses."""
     parent: ParentGateway | None = None
     """For the Gateway that a listener of the Gateway API becomes."""
+
+    @cached_property
+    def exported(self) -> frozenset[str]:
+        """``export_to`` for lookups."""
+        return frozenset(self.export_to)
 
     @staticmethod
     def of(document: Document, resource: _Converted, **others: Any) -> NamedResource[_Converted]:

@@ -38,6 +38,7 @@ from meshd.config.validation import fields, selectors
 from meshd.config.validation.gateway import check_secret_owner
 from meshd.config.validation.virtual_service import check_subset_name
 from meshd.config.yaml.document import Document, Path
+from meshd.grouping import first_positions
 
 _SNI = re.compile(r"[A-Za-z0-9._*-]{1,255}")
 _FILES = ("clientCertificate", "privateKey", "caCertificates", "caCrl")
@@ -287,11 +288,12 @@ def _check_cookie(cookie: HTTPCookie, path: Path) -> Iterator[Problem]:
     if (cookie.ttl or 0) < 0:
         yield error((*path, "ttl"), "the cookie's time to live is negative")
     names = [attribute.name for attribute in cookie.attributes]
+    first = first_positions(names)
     for index, name in enumerate(names):
         name_path = (*path, "attributes", index, "name")
         if not name:
             yield error(name_path, "the attribute's name is empty")
-        elif name in names[:index]:
+        elif first[name] < index:
             yield error(name_path, f'the attribute "{name}" appears twice')
 
 
@@ -360,7 +362,8 @@ def _check_failover(
 
 def _check_overlaps(localities: Sequence[str], path: Path) -> Iterator[Problem]:
     """``region/zone/subzone`` with ``*`` only at the end; localities must not overlap."""
-    seen: list[tuple[str, ...]] = []
+    seen: set[tuple[str, ...]] = set()
+    first_within: dict[tuple[str, ...], tuple[str, ...]] = {}
     for text in localities:
         parts = tuple(text.split("/", 2))
         if "*" in text[:-1]:
@@ -372,15 +375,18 @@ def _check_overlaps(localities: Sequence[str], path: Path) -> Iterator[Problem]:
             )
             return
         prefix = parts[:-1] if parts[-1] == "*" else parts
-        for other in seen:
-            if prefix[: len(other)] == other or other[: len(prefix)] == prefix:
-                yield error(
-                    path,
-                    f'"{text}" and "{"/".join(other) or "*"}" overlap: remove one, or make it more specific',
-                    at_value=False,
-                )
-                return
-        seen.append(prefix)
+        areas = [prefix[:length] for length in range(len(prefix) + 1)]
+        other = next((area for area in areas if area in seen), first_within.get(prefix))
+        if other is not None:
+            yield error(
+                path,
+                f'"{text}" and "{"/".join(other) or "*"}" overlap: remove one, or make it more specific',
+                at_value=False,
+            )
+            return
+        seen.add(prefix)
+        for area in areas:
+            first_within.setdefault(area, prefix)
 
 
 # Validation of a single DestinationRule: hosts, subsets, policies.

@@ -29,7 +29,7 @@ from meshd.config.kinds.networking.virtual_service import (
     VirtualService,
 )
 from meshd.config.kinds.problems import Problem, error, no_effect, warning, with_paths
-from meshd.config.model.hosts import MESH, covers, is_ip, overlaps
+from meshd.config.model.hosts import MESH, NameIndex, covers, is_ip
 from meshd.config.validation import fields, selectors
 from meshd.config.validation.matches import (
     check_gateway_names,
@@ -409,16 +409,16 @@ def _check_delegate(service: VirtualService, path: Path) -> Iterator[Problem]:
 def _check_hosts(service: VirtualService, path: Path) -> Iterator[Problem]:
     in_mesh = _in_mesh(service)
     sni = not in_mesh and any(match.sniHosts for route in service.tls for match in route.match)
+    positions = NameIndex((host, index) for index, host in enumerate(service.hosts))
     for index, host in enumerate(service.hosts):
         host_path = (*path, index)
         if not is_ip(host):
             yield from fields.check_sni_host(host, host_path) if sni else fields.check_wildcard_host(host, host_path)
         if in_mesh and host == "*":
             yield error(host_path, 'the host "*" is not allowed in the mesh: bind it to a gateway, or write host names')
-        for other in service.hosts[:index]:
-            if overlaps(host, other):
-                yield error(host_path, f'"{host}" and "{other}" overlap, so a request can match both: remove one')
-                break
+        earlier = (service.hosts[position] for position in positions.overlapping(host) if position < index)
+        if (other := next(earlier, None)) is not None:
+            yield error(host_path, f'"{host}" and "{other}" overlap, so a request can match both: remove one')
 
 
 def check_no_claims(matches: Iterable[HTTPMatchRequest], path: Path, reason: str) -> Iterator[Problem]:

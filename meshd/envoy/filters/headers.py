@@ -46,10 +46,10 @@ def header_policy_filters(spec: HeaderPolicies, origin: ConnectionOrigin) -> lis
             for_requests.append(_only_if(conditions, request_mutation_filter(_NAME, request)))
         if response:
             edit = extension(_NAME, HEADER_MUTATION, mutations={"response_mutations": response})
-            for_responses.insert(0, _only_if(conditions, edit))
+            for_responses.append(_only_if(conditions, edit))
     if spec.reroute and any(rule.request != HeaderOperations() for rule in spec.rules):
         for_requests.append(extension("meshd.reroute", HTTP_FILTER_STATE, clear_route_cache=True))
-    return [*for_requests, *_compressors(spec.rules), *for_responses]
+    return [*for_requests, *_compressors(spec.rules), *reversed(for_responses)]
 
 
 def report_url_changes(spec: HeaderPolicies, report: ReportDifference) -> None:

@@ -133,7 +133,7 @@ class _Edits:
     def __init__(self, operations: HeaderOperations, *, request: bool, also_removed: str = "") -> None:
         self.host: Callable[[Exchange], bytes] | None = None
         removed = [name.lower().encode() for name in operations.remove if is_editable_header(name)]
-        static: list[tuple[bytes, bytes]] = []
+        constants: dict[bytes, bytes] = {}
         dynamic: list[tuple[bool, bytes, Callable[[Exchange], bytes]]] = []
         for name, template in _compile_items(operations.set):
             if request and name in _HOST:
@@ -145,17 +145,19 @@ class _Edits:
             elif not isinstance(template, bytes):
                 dynamic.append((True, name.encode(), template))
             elif template:
-                static = [line for line in static if line[0] != name.encode()]
-                static.append((name.encode(), template))
+                constants.pop(name.encode(), None)
+                constants[name.encode()] = template
                 removed.append(name.encode())
         self._conditional = tuple(_conditional_edits(operations))
-        conditional = {name for _, name, _ in self._conditional}
+        static = list(constants.items())
+        per_request = {name for _, name, _ in (*self._conditional, *dynamic)}
         for name, template in _compile_items(operations.add):
             if not is_editable_header(name):
                 continue
             if not isinstance(template, bytes):
                 dynamic.append((False, name.encode(), template))
-            elif template and (name.encode() in conditional or any(each == name.encode() for _, each, _ in dynamic)):
+                per_request.add(name.encode())
+            elif template and name.encode() in per_request:
                 # This line must come after the values that are set for each request, because they would replace it.
                 dynamic.append((False, name.encode(), _constant(template)))
             elif template:
@@ -164,7 +166,7 @@ class _Edits:
         self._names = _name_groups(self._removed, also_removed)
         self._dynamic = tuple(dynamic)
         self._static = Headers.of(static) if static else None
-        self.empty = not (removed or static or dynamic or conditional)
+        self.empty = not (removed or static or dynamic or self._conditional)
 
     def apply(self, exchange: Exchange, headers: Headers) -> None:
         if self._dynamic or self._conditional:

@@ -117,6 +117,8 @@ def select_chain(
     remain, none applies, because the choice would be ambiguous; Envoy rejects such a listener.
     """
     chains = listener.chains
+    if record is None:
+        chains = listener.chains_by_port.get(connection.destination_port) or listener.chains_by_port.get(0, ())
     for narrow, describe in _STEPS:
         narrowed = narrow(chains, connection)
         if not narrowed:

@@ -8,10 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from enum import StrEnum
+from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
 import attrs
 
+from meshd.grouping import grouped
 from meshd.protocol.snapshot.matches import MESH_ROOTS, WORKLOAD, Direction
 from meshd.protocol.snapshot.names import MESH_ALPN
 from meshd.protocol.snapshot.route import Origin, Route
@@ -323,6 +325,12 @@ class Listener:
     def every_chain(self) -> tuple[FilterChain, ...]:
         """All filter chains, the default one last."""
         return self.chains if self.default_chain is None else (*self.chains, self.default_chain)
+
+    @cached_property
+    def chains_by_port(self) -> dict[int, tuple[FilterChain, ...]]:
+        """``chains`` by their destination port; 0 for those without one."""
+        by_port = grouped((chain.match.destination_port, chain) for chain in self.chains)
+        return {port: tuple(chains) for port, chains in by_port.items()}
 
     def map_chains(self, change: Callable[[FilterChain], FilterChain]) -> Listener:
         """The listener with the result of a function for each filter chain."""

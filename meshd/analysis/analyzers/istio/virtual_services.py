@@ -39,6 +39,7 @@ from meshd.config.model.hosts import MESH, NameIndex, resolve
 from meshd.config.model.resource import selector_labels
 from meshd.config.validation.matches import is_claim
 from meshd.config.yaml.document import Document, Key, Origin, Path
+from meshd.grouping import first_positions
 
 NOT_FOUND: Final = Code(
     "IST0101",
@@ -350,8 +351,9 @@ def hosts_without_gateway(context: AnalyzerContext, document: Document) -> Itera
     ]
     if len(unserved) == len(service.hosts) or not all(_knows_gateway(context, key) for key in keys):
         return
+    positions = first_positions(service.hosts)
     for host in unserved:
-        path = ("spec", "hosts", service.hosts.index(host))
+        path = ("spec", "hosts", positions[host])
         message = f"no gateway of this VirtualService ({', '.join(service.gateways)}) serves {host}: add the host to a Gateway, or remove it"
         yield HOST_WITHOUT_GATEWAY.problem(path, message, at_value=True)
 

@@ -199,8 +199,9 @@ def _check_path(value: str, mode: NormalizationType, path: Path) -> Iterator[Pro
 
 def _bypassed_hosts(values: tuple[str, ...], path: Path) -> Iterator[Problem]:
     """Finds denied hosts that requests can reach in Istio with a port, or with a dot at the end of the host."""
+    denied = set(values)
     for index, value in enumerate(values):
-        if value.endswith("*") or re.search(r":\d+$", value) or f"{value}:*" in values or "/" in value:
+        if value.endswith("*") or re.search(r":\d+$", value) or f"{value}:*" in denied or "/" in value:
             continue
         sample = f"x{value[1:]}" if value.startswith("*") else value
         hint = (

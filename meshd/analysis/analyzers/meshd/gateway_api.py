@@ -251,7 +251,11 @@ def _unused_listeners(context: AnalyzerContext, listeners: Sequence[GatewayListe
     # One route for each listener is enough, so the likely ones come first.
     by_host = context.by(_routes_by_host)
     likely_hosts = dict.fromkeys(["*", *(listener.host for listener in listeners)])
+    checked = set()
     for route in chain.from_iterable(map(by_host.get, chain(likely_hosts, by_host.all_keys()))):
+        if id(route) in checked:
+            continue
+        checked.add(id(route))
         unused.difference_update(listener.bound for listener, _ in _attachments(context, route))
         if not unused:
             break

@@ -318,7 +318,7 @@ def _is_redirected(bound: _BoundServer, servers: list[_BoundServer]) -> bool:
 @for_each(VirtualService)
 def hidden_from_gateways(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
     """Finds VirtualServices that are not exported to the namespace of a gateway's proxies."""
-    export_to = _export_to(context, document)
+    export_to = set(_export_to(context, document))
     for name in gateway_names(document) if export_to else ():
         namespaces = _gateway_namespaces(context, name)
         if namespaces and not any(hosts.is_visible(export_to, document.namespace, each) for each in namespaces):

@@ -32,6 +32,7 @@ from meshd.config.model.hosts import MESH, is_visible, resolve
 from meshd.config.model.resource import NamedResource
 from meshd.config.model.routing.rules import gateways_of
 from meshd.config.yaml.document import Document
+from meshd.grouping import first_positions
 
 SERVICE_WITHOUT_ENDPOINTS: Final = Code(
     "MD0037",
@@ -153,8 +154,9 @@ def _are_both_visible(document: Document, export_to: tuple[str, ...], owner: str
     entry: ServiceEntry = document.resource
     namespaces = {document.namespace, owner, *entry.exportTo, *export_to} - {".", "~", "*"}
     everywhere = all(not each or "*" in each for each in (entry.exportTo, export_to))
+    own, other = set(entry.exportTo), set(export_to)
     return everywhere or any(
-        is_visible(entry.exportTo, document.namespace, namespace) and is_visible(export_to, owner, namespace)
+        is_visible(own, document.namespace, namespace) and is_visible(other, owner, namespace)
         for namespace in namespaces
     )
 
@@ -319,9 +321,9 @@ def server_first_ports(_context: AnalyzerContext, document: Document) -> Iterato
     """Finds ports with protocol detection whose server sends first."""
     if isinstance(document.resource, KubernetesService):
         ports = from_kubernetes(document).ports
-        numbers = [port.port for port in document.resource.ports]
+        positions = first_positions(port.port for port in document.resource.ports)
         detected = [
-            (numbers.index(port.number), port.number, port.name) for port in ports if port.protocol is Protocol.AUTO
+            (positions[port.number], port.number, port.name) for port in ports if port.protocol is Protocol.AUTO
         ]
     else:
         detected = [

@@ -33,6 +33,7 @@ from meshd.config.model.gateway_api.backend_tls import ResolvedPolicyTarget, res
 from meshd.config.model.hosts import is_wildcard, resolve
 from meshd.config.model.routing.rules import DestinationRules
 from meshd.config.yaml.document import Document, Key, Path
+from meshd.grouping import first_positions
 
 if TYPE_CHECKING:
     from meshd.config.compiler.policies.authn import EffectiveMtlsMode
@@ -196,17 +197,17 @@ def check_application_tls(context: AnalyzerContext, document: Document) -> Itera
     if not context.by(one_group, AuthorizationPolicy).has():
         return
     host = resolve(document.name, document.namespace)
-    numbers = [port.port for port in document.resource.ports]
+    positions = first_positions(port.port for port in document.resource.ports)
     for service in context.mesh.by_host.get(host, ()):
         for port in service.ports:
-            if not service.registry or not port.protocol.tls or port.number not in numbers:
+            if not service.registry or not port.protocol.tls or port.number not in positions:
                 continue
             modes = context.workloads.service_modes(service, port)
             if any(each.mode is MutualTLSMode.PERMISSIVE for each in modes) and (
                 policy := context.derived(_policy_by_service).get((document.namespace, document.name))
             ):
                 yield APPLICATION_TLS.problem(
-                    ("spec", "ports", numbers.index(port.number)),
+                    ("spec", "ports", positions[port.number]),
                     f"the application uses its own TLS on port {port.number}, and the port is PERMISSIVE: the proxy "
                     "cannot decrypt the TLS of callers without a sidecar, so AuthorizationPolicy "
                     f"{policy} sees neither their identity nor their requests; set the port "

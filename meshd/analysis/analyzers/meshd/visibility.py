@@ -52,14 +52,15 @@ def client_namespaces(context: AnalyzerContext, document: Document, path: Path) 
     """
     service: VirtualService = document.resource
     gateways = _rule_gateways(service, path)
+    export_to = set(service.exportTo)
     namespaces: dict[str, None] = {}
-    if (not gateways or MESH in gateways) and is_visible(service.exportTo, document.namespace, document.namespace):
+    if (not gateways or MESH in gateways) and is_visible(export_to, document.namespace, document.namespace):
         namespaces[document.namespace] = None
     for namespace, name in gateway_names(document, gateways):
         gateway = context.gateway(namespace, name)
         if gateway is not None and gateway.resource.selector:
             for workload in context.pods.select(gateway.resource.selector):
-                if is_visible(service.exportTo, document.namespace, workload.namespace):
+                if is_visible(export_to, document.namespace, workload.namespace):
                     namespaces[workload.namespace] = None
     return tuple(namespaces)
 

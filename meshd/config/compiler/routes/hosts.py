@@ -22,6 +22,7 @@ from meshd.config.compiler.copies import TOO_MANY_ROUTES
 from meshd.config.compiler.routes import http
 from meshd.config.compiler.routes.split import split_route
 from meshd.config.compiler.view import ProxyView
+from meshd.config.kinds.fields import Map
 from meshd.config.kinds.networking.virtual_service import HTTPRetry, VirtualService
 from meshd.config.model.discovery.services import NO_ADDRESS, Service
 from meshd.config.model.hosts import NameIndex, address_literals, domains, is_wildcard, specificity
@@ -257,7 +258,7 @@ def _service_host(view: ProxyView, service: Service, number: int, routes: tuple[
         hashed = cluster in view.hashed(service)
         routes = (view.flow.call(default_route, cluster, view.retries, hashed),)
         if service.session is None and (splits := view.splits(service)):
-            routes = (view.flow.call(split_route, routes[0], splits),)
+            routes = (view.flow.call(split_route, routes[0], Map(splits)),)
     if service.session is not None:
         routes = view.flow.call(with_session_affinity, routes, service.session)
     host = view.flow.call(service_host, service, number, view.scope.namespace, view.aliases_of(service), routes)

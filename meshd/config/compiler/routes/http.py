@@ -26,6 +26,7 @@ from meshd.config.compiler.routes.matches import (
 )
 from meshd.config.compiler.routes.missing import INVALID_REFERENCES, KnownService, missing_reason
 from meshd.config.compiler.routes.split import Splits, VersionCookie, split_route
+from meshd.config.kinds.fields import Map
 from meshd.config.kinds.fields import Percent as ApiPercent
 from meshd.config.kinds.networking.virtual_service import (
     Abort,
@@ -231,7 +232,7 @@ def _retry_conditions(text: str) -> tuple[tuple[str, ...], tuple[int, ...]]:
     """``retryOn``: names and status codes; a status code also needs ``retriable-status-codes``."""
     entries = [each.strip() for each in text.split(",")]
     codes = [each for each in entries if each.isascii() and each.isdigit()]
-    conditions = [each for each in entries if each and each not in codes]
+    conditions = [each for each in entries if each and not (each.isascii() and each.isdigit())]
     if codes and RETRY_ON_STATUS not in conditions:
         conditions.append(RETRY_ON_STATUS)
     return written_conditions(tuple(conditions)), tuple(map(int, codes))
@@ -253,18 +254,18 @@ class Destinations:
     stand; ``hashed`` are the clusters that select endpoints by a hash of the request.
     """
 
-    ports: tuple[tuple[str, tuple[int, ...]], ...] = ()
-    aliases: tuple[tuple[str, str], ...] = ()
-    hashed: tuple[str, ...] = ()
+    ports: Map[str, tuple[int, ...]] = Map()
+    aliases: Map[str, str] = Map()
+    hashed: frozenset[str] = frozenset()
     retries: HTTPRetry | None = None
     """The mesh's ``defaultHttpRetryPolicy``."""
-    sessions: tuple[tuple[str, Session], ...] = ()
+    sessions: Map[str, Session] = Map()
     """The hosts with session persistence."""
-    known: tuple[KnownService, ...] = ()
+    known: Map[str, KnownService] = Map()
     """The services of destinations that may not exist."""
-    unusable_authorizers: tuple[tuple[str, str], ...] = ()
+    unusable_authorizers: Map[str, str] = Map()
     """The hosts of authorizers that the proxy cannot call, each with the reason."""
-    splits: Splits = ()
+    splits: Splits = Map()
     cookies: tuple[VersionCookie, ...] = ()
 
 
@@ -281,7 +282,7 @@ class BoundVirtualService:
     def host(self, destination: Destination) -> str:
         """The full host name of a destination."""
         host = resolve(destination.host, self.rule.namespace)
-        return dict(self.destinations.aliases).get(host, host)
+        return self.destinations.aliases.get(host, host)
 
     def cluster(self, destination: Destination) -> str:
         """The cluster of a destination."""
@@ -291,14 +292,14 @@ class BoundVirtualService:
         """The given port, else the default port."""
         if destination.port and destination.port.number:
             return destination.port.number
-        ports = dict(self.destinations.ports).get(resolve(destination.host, self.rule.namespace), ())
+        ports = self.destinations.ports.get(resolve(destination.host, self.rule.namespace), ())
         return default_port(ports, self.match_context.port)
 
     def missing(
         self, routed: Iterable[RouteDestination | HTTPRouteDestination | RouteAuthorizer]
     ) -> tuple[tuple[str, str], ...]:
         """The clusters of those destinations that do not exist although their hosts do, each with the reason."""
-        services = {each.host: each for each in self.destinations.known}
+        services = self.destinations.known
         reasons: dict[str, str] = {}
         for each in (one.destination for one in routed):
             reason = INVALID_REFERENCES.get(each.host, "")
@@ -359,7 +360,7 @@ def compile_routes(
 def _with_authorizer(route: Route, authorizer: RouteAuthorizer, bound: BoundVirtualService, resource: str) -> Route:
     """A route with the filter ExternalAuth. It refuses all requests if the proxy cannot call the authorizer."""
     host, cluster = bound.host(authorizer.destination), bound.cluster(authorizer.destination)
-    problem = dict(bound.missing((authorizer,))).get(cluster) or dict(bound.destinations.unusable_authorizers).get(host)
+    problem = dict(bound.missing((authorizer,))).get(cluster) or bound.destinations.unusable_authorizers.get(host)
     if problem:
         reason = f"the authorizer of {resource} (ExternalAuth) cannot be called: {problem}"
         return attrs.evolve(route, action=DirectResponse(NO_BACKEND_STATUS, reason=reason))
@@ -376,7 +377,10 @@ def _with_additions(route: Route, additions: RuleAdditions, splits: Splits) -> R
     match, action, subset = route.match, route.action, f"|{additions.subset}|"
     if match.path is not None:
         match = attrs.evolve(match, path=attrs.evolve(match.path, decoded=True))
+    own_splits = {}
     if isinstance(action, Forward):
+        clusters = (each.cluster for each in action.clusters)
+        own_splits = {name.replace("||", subset): splits[name] for name in clusters if name in splits}
         retry = action.retry
         action = attrs.evolve(
             action,
@@ -386,9 +390,9 @@ def _with_additions(route: Route, additions: RuleAdditions, splits: Splits) -> R
             retry=retry and attrs.evolve(retry, per_try_timeout=0.0, read_timeout=retry.per_try_timeout),
         )
     route = attrs.evolve(route, match=match, action=action, filters=additions.filters, any_upgrade=True)
-    if not splits or additions.is_hashed:
+    if not own_splits or additions.is_hashed:
         return route
-    return split_route(route, tuple((name.replace("||", subset), percent) for name, percent in splits))
+    return split_route(route, Map(own_splits))
 
 
 def _with_missing_cluster_status(route: Route) -> Route:
@@ -447,7 +451,7 @@ def _session(http: HTTPRoute, bound: BoundVirtualService) -> Session | None:
     """The session settings of the route, else those of the first destination that has any (Istio)."""
     if http.session is not None:
         return session_from_rule(http.session)
-    sessions = dict(bound.destinations.sessions)
+    sessions = bound.destinations.sessions
     hosts = (bound.host(each.destination) for each in http.route) if sessions else ()
     return next((sessions[host] for host in hosts if host in sessions), None)
 

@@ -7,6 +7,7 @@ itself, and the snapshot contains the reason. Most routes have no such reason, a
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from functools import cached_property
 from typing import Final
 
 import attrs
@@ -35,6 +36,11 @@ class KnownService:
     ports: tuple[int, ...]
     subsets: tuple[str, ...]
 
+    @cached_property
+    def subset_names(self) -> frozenset[str]:
+        """``subsets`` for lookups."""
+        return frozenset(self.subsets)
+
 
 def known_service(
     host: str, ports: Iterable[int], subsets: Callable[[], Iterable[str]], routed: Iterable[Destination]
@@ -54,10 +60,10 @@ def known_service(
     )
     if ports_exist and not any(each.subset for each in routed):
         return None
-    names = tuple(subsets())
-    if ports_exist and all(not each.subset or each.subset in names for each in routed):
+    service = KnownService(host, numbers, tuple(subsets()))
+    if ports_exist and all(not each.subset or each.subset in service.subset_names for each in routed):
         return None
-    return KnownService(host, numbers, names)
+    return service
 
 
 def missing_reason(service: KnownService, destination: Destination, port: int) -> str:
@@ -79,7 +85,7 @@ def missing_reason(service: KnownService, destination: Destination, port: int) -
             f" {example}"
         )
     subset = destination.subset
-    if not subset or subset in service.subsets:
+    if not subset or subset in service.subset_names:
         return ""
     only = f", only {_format_choices('subset', service.subsets)}" if service.subsets else ""
     return (

@@ -8,13 +8,14 @@ from typing import Any, Final, TypeAlias
 
 import attrs
 
+from meshd.config.kinds.fields import Map
 from meshd.protocol.snapshot.names import CANARY_SUBSET, STABLE_SUBSET, with_rollout
 from meshd.protocol.snapshot.route import Forward, Route, WeightedCluster
 
 MAX_TOTAL_WEIGHT: Final = 2**32 - 1
 """Of the destinations of a route (Envoy)."""
 
-Splits = tuple[tuple[str, int], ...]
+Splits = Map[str, int]
 """Clusters, each with the percentage of its canary."""
 VersionCookie: TypeAlias = Any
 """A frozen value with the field ``is_https``, which only ``features/rollouts/browsers.py`` reads."""
@@ -22,12 +23,12 @@ VersionCookie: TypeAlias = Any
 
 def split_route(route: Route, splits: Splits) -> Route:
     """The route with two subsets for each of these clusters. Where it stays as it is, the weights of endpoints apply."""
-    forward, percentages = route.action, dict(splits)
+    forward = route.action
     if not isinstance(forward, Forward) or forward.session is not None:
         return route
-    if not any(each.cluster in percentages for each in forward.clusters):
+    if not any(each.cluster in splits for each in forward.clusters):
         return route
-    parts = [part for each in forward.clusters for part in _parts(each, percentages)]
+    parts = [part for each in forward.clusters for part in _parts(each, splits)]
     divisor = math.gcd(*(each.weight for each in parts))
     clusters = tuple(attrs.evolve(each, weight=each.weight // divisor) for each in parts)
     if sum(each.weight for each in clusters) > MAX_TOTAL_WEIGHT:

@@ -89,7 +89,7 @@ class DestinationRules:
                 break
             index = self._exported.get(namespace)
             listed = index.first(service.host) if index is not None else ()
-            rules = tuple(rule for rule in listed if is_visible(rule.export_to, rule.namespace, viewer))
+            rules = tuple(rule for rule in listed if is_visible(rule.exported, rule.namespace, viewer))
         merged = _effective_rules(rules, viewer, by_name) if rules else ()
         policies = self._backend_tls.get((service.namespace, service.host))
         return merged if policies is None else (*merged, *policies)

@@ -8,7 +8,9 @@ VirtualService are imported too.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import cached_property
+from typing import Generic, TypeVar
 
 import attrs
 
@@ -19,10 +21,11 @@ from meshd.config.kinds.networking.proxies import OutboundTrafficPolicyMode as S
 from meshd.config.kinds.networking.virtual_service import Destination, VirtualService
 from meshd.config.model.discovery.services import Port, Protocol, Service, protocol_of
 from meshd.config.model.discovery.workloads import selects
-from meshd.config.model.hosts import NameIndex, covers, is_visible, overlaps, resolve
+from meshd.config.model.hosts import NameIndex, is_visible, resolve
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.resource import NamedResource
 from meshd.config.model.routing.rules import VisibleVirtualService
+from meshd.grouping import grouped
 
 HTTP_PROXY = "HTTP_PROXY"
 
@@ -115,7 +118,9 @@ def scope_of(
         visible += tuple(each for each in hidden if waypoints.has_waypoint(each.host, each.namespace))
     visible = tuple(sorted(visible, key=_priority))
     listeners = sidecar.resource.egress if sidecar is not None else ()
-    egress = tuple(_egress(each, namespace, visible, rules) for each in listeners or (DEFAULT_EGRESS,))
+    service_index = _ImportIndex(visible, lambda service: (service.namespace, (service.host,)))
+    rule_index = _ImportIndex(rules, lambda bound: (bound.rule.namespace, bound.hosts))
+    egress = tuple(_egress(each, namespace, service_index, rule_index) for each in listeners or (DEFAULT_EGRESS,))
     services: dict[str, Service] = {}
     for listener in egress:
         for service in listener.services:
@@ -155,8 +160,8 @@ def _merge_ports(first: Service | None, other: Service) -> Service:
 def _egress(
     listener: IstioEgressListener,
     namespace: str,
-    services: tuple[Service, ...],
-    rules: tuple[VisibleVirtualService, ...],
+    services: _ImportIndex[Service],
+    rules: _ImportIndex[VisibleVirtualService],
 ) -> Egress:
     imports = Imports.of(listener.hosts, namespace)
     declared = listener.port
@@ -168,11 +173,11 @@ def _egress(
             declared.number, declared.name, Protocol.HTTP if proxy else protocol_of(0, "", protocol), declared.number
         )
     only_port = port.number if port is not None and not proxy else 0
-    imported = (service for service in services if imports.service(service))
+    imported = filter(imports.service, services.candidates(imports))
     chosen = tuple(_one_of_each_host(_with_port(imported, only_port), namespace))
     return Egress(
         services=chosen,
-        rules=_applicable_rules([bound for bound in rules if imports.rule(bound)], chosen, namespace),
+        rules=_applicable_rules(list(filter(imports.rule, rules.candidates(imports))), chosen, namespace),
         port=port,
         bind=listener.bind,
         bound=listener.captureMode is CaptureMode.NONE or listener.bind.startswith("unix:"),
@@ -232,8 +237,10 @@ def _rank(service: Service, namespace: str) -> tuple[bool, bool]:
 class Imports:
     """The hosts that an egress listener imports and excludes, by namespace (``*`` means all)."""
 
-    listed: Mapping[str, tuple[str, ...]]
-    excluded: Mapping[str, tuple[str, ...]]
+    listed: Mapping[str, NameIndex[str]]
+    excluded: Mapping[str, NameIndex[str]]
+    everything: bool
+    """Whether the listener imports all hosts."""
 
     @classmethod
     def of(cls, hosts: Iterable[str], namespace: str) -> Imports:
@@ -242,23 +249,20 @@ class Imports:
         ``.`` is the Sidecar's own namespace. ``~namespace/host`` excludes what another entry imports, and ``~/host``
         does so for every namespace.
         """
-        listed: dict[str, list[str]] = {}
-        excluded: dict[str, list[str]] = {}
+        listed: dict[str, list[tuple[str, str]]] = {}
+        excluded: dict[str, list[tuple[str, str]]] = {}
         for entry in hosts:
             owner, slash, host = entry.partition("/")
             if not slash:
                 continue
             target = excluded if owner.startswith("~") else listed
             owner = owner.removeprefix("~") or "*"
-            target.setdefault(namespace if owner == "." else owner, []).append(host)
+            target.setdefault(namespace if owner == "." else owner, []).append((host, host))
         return cls(
-            {key: tuple(each) for key, each in listed.items()}, {key: tuple(each) for key, each in excluded.items()}
+            {key: NameIndex(each) for key, each in listed.items()},
+            {key: NameIndex(each) for key, each in excluded.items()},
+            everything=("*", "*") in listed.get("*", ()) and not excluded,
         )
-
-    @property
-    def everything(self) -> bool:
-        """Whether the listener imports all hosts."""
-        return "*" in self.listed.get("*", ()) and not self.excluded
 
     def service(self, service: Service) -> bool:
         """Whether a service is imported, by its own name or by a wildcard."""
@@ -278,9 +282,40 @@ class Imports:
         )
 
 
-def _covers_host(hosts: Mapping[str, tuple[str, ...]], owner: str, host: str) -> bool:
-    return any(covers(each, host) for each in (*hosts.get(owner, ()), *hosts.get("*", ())))
+def _covers_host(hosts: Mapping[str, NameIndex[str]], owner: str, host: str) -> bool:
+    return any(any(hosts[key].covering(host)) for key in (owner, "*") if key in hosts)
 
 
-def _overlaps_any(hosts: Mapping[str, tuple[str, ...]], owner: str, host: str) -> bool:
-    return any(overlaps(each, host) for each in (*hosts.get(owner, ()), *hosts.get("*", ())))
+def _overlaps_any(hosts: Mapping[str, NameIndex[str]], owner: str, host: str) -> bool:
+    return any(any(hosts[key].overlapping(host)) for key in (owner, "*") if key in hosts)
+
+
+Member = TypeVar("Member")
+
+
+@attrs.frozen(eq=False)
+class _ImportIndex(Generic[Member]):
+    """Services or VirtualServices by namespace and host, so that no egress listener has to check all of them."""
+
+    members: tuple[Member, ...]
+    namespace_and_hosts: Callable[[Member], tuple[str, Iterable[str]]]
+
+    def candidates(self, imports: Imports) -> Sequence[Member]:
+        """The members that a listener may import, in their order."""
+        if imports.everything:
+            return self.members
+        positions: set[int] = set()
+        for owner in imports.listed.keys() & self._positions.keys():
+            for host in imports.listed[owner].covered("*"):
+                positions.update(self._positions[owner].overlapping(host))
+        return [self.members[position] for position in sorted(positions)]
+
+    @cached_property
+    def _positions(self) -> dict[str, NameIndex[int]]:
+        by_owner = grouped(
+            (key, (host, position))
+            for position, (owner, hosts) in enumerate(map(self.namespace_and_hosts, self.members))
+            for host in hosts
+            for key in (owner, "*")
+        )
+        return {owner: NameIndex(pairs) for owner, pairs in by_owner.items()}

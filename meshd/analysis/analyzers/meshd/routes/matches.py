@@ -7,7 +7,7 @@ All results are certain. ``paths.py`` reports paths without their first slash or
 from __future__ import annotations
 
 import re
-from collections.abc import Hashable, Iterable, Iterator, Mapping
+from collections.abc import Hashable, Iterable, Iterator
 from typing import Final
 
 import attrs
@@ -65,9 +65,10 @@ def _check_request_match(match: HTTPMatchRequest, mode: str, path: Path) -> Iter
         value: StringMatch | None = getattr(match, name)
         if value is not None:
             yield from _check_known_value(value, values, (*path, name))
+    without = {name.lower(): header for name, header in reversed(tuple(match.withoutHeaders.items()))}
     for name, header in match.headers.items():
         yield from _check_header(header, (*path, "headers", name))
-        excluded = _find_header_match(match.withoutHeaders, name)
+        excluded = without.get(name.lower())
         if excluded is not None and (excluded.presence or excluded == header):
             reason = f"withoutHeaders excludes all requests with this value of {name}; remove one of the two"
             yield _never_matches_problem((*path, "headers", name), name, reason)
@@ -78,11 +79,6 @@ def _check_request_match(match: HTTPMatchRequest, mode: str, path: Path) -> Iter
             text = getattr(parameter, form)
             if text and (reason := query_problem(text)):
                 yield _never_matches_problem((*path, "queryParams", name, form), text, reason)
-
-
-def _find_header_match(headers: Mapping[str, StringMatch], name: str) -> StringMatch | None:
-    """The condition on a header; upper and lower case of its name do not matter."""
-    return next((match for other, match in headers.items() if other.lower() == name.lower()), None)
 
 
 def _check_path(match: StringMatch, mode: str, path: Path, *, ignore_case: bool) -> Iterator[Problem]:

@@ -17,6 +17,7 @@ from meshd.config.kinds.networking.virtual_service import HTTPMatchRequest, HTTP
 from meshd.config.kinds.problems import Level, Problem, with_paths
 from meshd.config.model.codes import Code
 from meshd.config.yaml.document import Document, Path
+from meshd.grouping import first_positions
 
 PREFIX_WITHIN_WORD: Final = Code(
     "MD0012",
@@ -150,13 +151,14 @@ def _check_rewrite(route: HTTPRoute, path: Path) -> Iterator[Problem]:
     if not new:
         return
     prefixes = [match.uri.prefix if match.uri is not None else None for match in route.match] or [None]
+    first = first_positions(prefixes)
     for index, (prefix, match) in enumerate(zip(prefixes, route.match or (None,), strict=True)):
         if match is not None and match.uri is not None and prefix is None:
             continue  # The rewrite replaces the whole path.
         old = prefix or "/"
         if old.endswith("/") == new.endswith("/"):
             continue
-        if not old.endswith("/") and f"{old}/" in [each for each in prefixes[:index] if each]:
+        if not old.endswith("/") and first.get(f"{old}/", index) < index:
             continue  # An earlier match already includes every path with a slash after the prefix.
         sample = f"{old}x" if old.endswith("/") else f"{old}/x"
         hint = f'write the rewrite as "{new}/"'

@@ -340,9 +340,11 @@ class _Evaluator:
                 self._listeners_by_parent.setdefault(owner.key, []).append(listener)
         self._routes = [each for kind in ROUTE_KINDS for each in kinds.get(kind, ())]
         self._routes_by_parent = grouped(
-            (key, route)
+            (key, (route, references))
             for route in self._routes
-            for key in {parent_key(route, each) for each in route.resource.parentRefs}
+            for key, references in grouped(
+                (parent_key(route, each), each) for each in route.resource.parentRefs
+            ).items()
         )
         self._references = References(mesh.by_host, self._grants)
 
@@ -424,19 +426,14 @@ class _Evaluator:
                 conflict=conflicts.get((owner.key, index), ""),
                 in_listener_set=owner is not gateway,
                 served=served,
-                routes=sum(self._is_attached(route, listeners.get(index)) for route in routes),
+                routes=sum(self._is_attached(route, parents, listeners.get(index)) for route, parents in routes),
             )
             for index, listener in enumerate(owner.resource.listeners)
         ]
 
     @staticmethod
-    def _is_attached(route: Document, listener: GatewayListener | None) -> bool:
-        return listener is not None and any(
-            parent.name == listener.owner.name
-            and parent_key(route, parent) == listener.owner.key
-            and not not_attached_reason(listener, route, parent)
-            for parent in route.resource.parentRefs
-        )
+    def _is_attached(route: Document, parents: Iterable[ParentReference], listener: GatewayListener | None) -> bool:
+        return listener is not None and not all(not_attached_reason(listener, route, parent) for parent in parents)
 
     def route(self, document: Document) -> ResourceStatus | None:
         """The status of a route for each parent that belongs to meshd; None if it has none and never had one."""
