@@ -1,6 +1,7 @@
 """Simulated releases with the default settings: how often the decision is wrong.
 
-``pytest -m long -s tests/features/rollouts/releases/test_simulation.py`` prints the table of the manual.
+``pytest -m long -s tests/features/rollouts/releases/test_simulation.py`` prints the table of
+docs/develop/simulated-releases.md.
 """
 
 # ruff: noqa: T201 - the table is for `pytest -s`
