@@ -122,6 +122,7 @@ def make_mirroring_forwarder(forward: Forward, last: Next, context: FilterContex
         assert isinstance(exchange, ProxyExchange)
         request = exchange.request
         chosen = [mirror for mirror in mirrors if mirror.sample()]
+        # The data of a WebSocket or a tunnel depends on the responses of one server, so a copy would be useless.
         if not chosen or request.upgrade or request.method == b"CONNECT" or not exchange.request_body.is_untouched():
             return last(exchange)
         if exchange.has_whole_body():
