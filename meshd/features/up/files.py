@@ -82,7 +82,7 @@ def read_variables(project: Project, environ: Mapping[str, str], *, for_tests: b
 
 
 def _env_texts(project: Project) -> dict[str, str]:
-    texts = {}
+    texts: dict[str, str] = {}
     for name in project.env_files or ENV_FILES:
         path = Path(project.directory, name)
         # A file that is named twice has the later position.

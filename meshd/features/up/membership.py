@@ -12,6 +12,7 @@ from typing import Final, TypeVar
 import attrs
 import trio
 
+from meshd.app.process import journal
 from meshd.app.project import RUNTIME_VARIABLE
 from meshd.app.proxy.command import mesh_variable, no_proxy_variables, port_variables
 from meshd.app.settings import (
@@ -77,6 +78,10 @@ def join_project(
 ) -> tuple[SidecarSettings, Application]:
     """The sidecar and the application of a ``meshd run``. Otherwise it is the same as ``with_project_defaults``."""
     settings, application = join_mesh(settings, command, runtime, project_access(runtime))
+    service = settings.workload.service
+    # `meshd up` has already printed the notes for its command.
+    for note in expected_variables(fetch_project(runtime), service).notes if service != COMMAND_SERVICE else ():
+        journal.report(f"meshd: {note}", journal.INFO)
     return settings, attrs.evolve(application, mesh=runtime)
 
 

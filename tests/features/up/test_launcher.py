@@ -180,13 +180,14 @@ def test_the_text_of_a_pipe_reaches_all_processes_but_no_file(tmp_path):
     os.mkfifo(tmp_path / ".env")
     with running_up(tmp_path) as up:
         up.wait_for("waiting for the pipe")
-        (tmp_path / ".env").write_text("WORD=from-the-vault\n")
+        (tmp_path / ".env").write_text("WORD=from-the-vault\nKEY=a#b\n")
         runtime = Path(up.wait_for(r"got from-the-vault in (\S+)")[1])
         up.wait_for("web is at")
         assert not [path for path in runtime.rglob("*") if path.is_file() and b"from-the-vault" in path.read_bytes()]
         assert up.run_meshd("restart", "web")[0] == 0
         until(lambda: up.text.count("got from-the-vault") == 2)
-        assert "from-the-vault" in up.run_meshd("run", "--service", "job", "--", "printenv", "WORD")[1]
+        text = up.run_meshd("run", "--service", "job", "--", "printenv", "WORD")[1]
+        assert ("from-the-vault" in text, "KEY (loaders read" in text) == (True, True), text
         assert up.run_meshd("up", "--", "printenv", "WORD")[0] == 1
 
 
