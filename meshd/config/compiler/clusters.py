@@ -342,14 +342,24 @@ def _cluster_policies(service: Service, rules: MergedRules) -> Iterator[tuple[Po
     """The port, the subset and the policy of each cluster of a service, and the Rollout's subset within that subset."""
     split = service.split
     for port in service.ports:
-        base = _subset_policy(_NO_POLICY, rules.policy, port.number)
+        base = _with_affinity(_subset_policy(_NO_POLICY, rules.policy, port.number), service)
         yield port, "", base, ""
         for subset in rules.subsets:
-            policy = _subset_policy(base, subset.trafficPolicy, port.number)
+            policy = _with_affinity(_subset_policy(base, subset.trafficPolicy, port.number), service)
             parts = () if split is None else split.subsets_within(subset.labels)
             yield from ((port, subset.name, policy, part) for part in ("", *parts))
         if split is not None:
             yield from ((port, name, base, "") for name in split.subsets)
+
+
+def _with_affinity(policy: TrafficPolicy, service: Service) -> TrafficPolicy:
+    """Calls bypass kube-proxy, so the proxy applies ``sessionAffinity``, unless the policy chooses an algorithm."""
+    balancer = policy.loadBalancer or _NO_BALANCER
+    is_simple = balancer.simple not in (None, SimpleLB.UNSPECIFIED)
+    if not service.client_affinity or is_simple or balancer.consistentHash or balancer.backendUtilization:
+        return policy
+    by_address = attrs.evolve(balancer, consistentHash=ConsistentHashLB(useSourceIp=True))
+    return attrs.evolve(policy, loadBalancer=by_address)
 
 
 def connection_pool(rules: tuple[NamedResource[DestinationRule], ...], port: int) -> ConnectionPoolSettings | None:

@@ -518,7 +518,9 @@ class ProxyView:
         if self.scope.envoy:
             return ()
         rules = self.destination_rules(service)
-        return self.flow.call(hashed_clusters, service, rules) if mentions_hash(rules) else ()
+        return (
+            self.flow.call(hashed_clusters, service, rules) if service.client_affinity or mentions_hash(rules) else ()
+        )
 
     def splits(self, service: Service) -> tuple[tuple[str, int], ...]:
         """The clusters of a service that routes divide between two versions."""

@@ -6,12 +6,15 @@
 
 from __future__ import annotations
 
-from typing import ClassVar
+from typing import ClassVar, Final
 
 import attrs
 
 from meshd.config.kinds.fields import Base64, IntOrString, Labels, Map
 from meshd.config.kinds.mesh.config import MeshConfig, MeshNetworks
+
+_FROM_OUTSIDE: Final = "only Kubernetes applies it, to the Service's load balancer and node ports"
+_FAMILIES: Final = "proxies use the addresses in clusterIPs, which Kubernetes assigns by it"
 
 
 @attrs.frozen
@@ -40,21 +43,21 @@ class Service:
     publishNotReadyAddresses: bool = False
     internalTrafficPolicy: str = ""
     trafficDistribution: str = ""
+    sessionAffinity: str = ""
 
-    IRRELEVANT: ClassVar[frozenset[str]] = frozenset(
+    IRRELEVANT: ClassVar[Map[str, str]] = Map(
         {
-            "allocateLoadBalancerNodePorts",
-            "externalTrafficPolicy",
-            "healthCheckNodePort",
-            "ipFamilies",
-            "ipFamily",
-            "ipFamilyPolicy",
-            "loadBalancerClass",
-            "loadBalancerIP",
-            "loadBalancerSourceRanges",
-            "sessionAffinity",
-            "sessionAffinityConfig",
-            "topologyKeys",
+            "allocateLoadBalancerNodePorts": _FROM_OUTSIDE,
+            "externalTrafficPolicy": _FROM_OUTSIDE,
+            "healthCheckNodePort": _FROM_OUTSIDE,
+            "ipFamilies": _FAMILIES,
+            "ipFamily": _FAMILIES,
+            "ipFamilyPolicy": _FAMILIES,
+            "loadBalancerClass": _FROM_OUTSIDE,
+            "loadBalancerIP": _FROM_OUTSIDE,
+            "loadBalancerSourceRanges": _FROM_OUTSIDE,
+            "sessionAffinityConfig": "a client keeps its endpoint without a time limit",
+            "topologyKeys": "Kubernetes 1.22 has removed it; use trafficDistribution",
         }
     )
 

@@ -42,6 +42,9 @@ def validate_service(document: Document) -> Iterator[Problem]:
     policy = service.internalTrafficPolicy
     if policy not in ("", "Cluster", "Local"):
         yield _rejected_by_kubernetes((*path, "internalTrafficPolicy"), f'"{policy}" is not one of Cluster, Local')
+    affinity = service.sessionAffinity
+    if affinity not in ("", "None", "ClientIP"):
+        yield _rejected_by_kubernetes((*path, "sessionAffinity"), f'"{affinity}" is not one of None, ClientIP')
 
 
 def _rejected_by_kubernetes(path: Path, message: str) -> Problem:

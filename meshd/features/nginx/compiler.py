@@ -73,9 +73,9 @@ def compile_backends(view: ProxyView, used: Iterable[str]) -> ExtraClusters:
 def _destination(view: ProxyView, host: str, port: int, subset: str) -> tuple[Cluster, list[EndpointGroup]] | None:
     """The ordinary cluster of a service with its endpoints. Other hosts are found by DNS."""
     name, service = names.outbound_cluster(port, subset, host), view.services.get(host)
-    if service is not None and service.same_node:
-        # The controller connects to all pods, whatever the internalTrafficPolicy is.
-        service = attrs.evolve(service, same_node=False)
+    if service is not None and (service.same_node or service.client_affinity):
+        # The controller connects to all pods, whatever internalTrafficPolicy and sessionAffinity say.
+        service = attrs.evolve(service, same_node=False, client_affinity=False)
     cluster = next((each for each in view.clusters(service) if each.name == name), None) if service else None
     if service is not None and cluster is not None:
         endpoints = [each for each in view.endpoints(service) if each.cluster == name]

@@ -227,8 +227,8 @@ def test_an_unsupported_field_that_is_not_given_is_not_mentioned(converter: Conv
 
 
 def test_irrelevant_is_an_info(converter: Converter) -> None:
-    assert problem_lines(converter, {"sessionAffinity": "None"}, Service) == [
-        "info sessionAffinity: this field has no effect in a mesh"
+    assert problem_lines(converter, {"topologyKeys": "None"}, Service) == [
+        "info topologyKeys: this field has no effect: Kubernetes 1.22 has removed it; use trafficDistribution"
     ]
 
 

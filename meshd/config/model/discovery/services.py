@@ -264,6 +264,8 @@ class Service:
     """The endpoints that its callers prefer."""
     same_node: bool = False
     """Whether callers use only endpoints on their own node (``internalTrafficPolicy: Local``)."""
+    client_affinity: bool = False
+    """Whether each client address keeps its endpoint (``sessionAffinity: ClientIP``)."""
     logical: bool = False
     """Whether each connection uses the next address of a name. The addresses are not separate endpoints."""
     dynamic: bool = False
@@ -360,6 +362,8 @@ def from_kubernetes(
     """
     spec: KubernetesService = document.resource
     alias = spec.type == "ExternalName"
+    # Kubernetes applies the traffic policy and the affinity only to the address of a Service.
+    has_address = not alias and spec.clusterIP != HEADLESS
     return Service(
         host=service_host(document.name, document.namespace),
         name=document.name,
@@ -375,8 +379,8 @@ def from_kubernetes(
         age_key=document.age_key,
         translates_ports=NO_PORT_TRANSLATION not in document.labels,
         distribution=traffic_distribution(spec.trafficDistribution, document.annotations, namespace_annotations),
-        # Kubernetes applies the policy only to the address of a Service.
-        same_node=spec.internalTrafficPolicy == "Local" and not alias and spec.clusterIP != HEADLESS,
+        same_node=spec.internalTrafficPolicy == "Local" and has_address,
+        client_affinity=spec.sessionAffinity == "ClientIP" and has_address,
         session=session_from_labels(document),
         has_added_port=ADDED_PORT in document.annotations,
         long_polls=long_poll_paths(document.annotations.get(LONG_POLLS, "")),
