@@ -78,12 +78,12 @@ def of_istio(row: dict[str, Any]) -> CaptureConfig:
 @corpus_cases("row", lambda: expectations("iptables")["cases"], ids=lambda row: row["name"])
 def test_the_rules_are_istios(row: dict[str, Any]) -> None:
     golden = corpus_path(row["golden"])
-    expected = "".join(line for line in golden.read_text().splitlines(keepends=True) if line.strip() not in SAVES)
+    expected = [line for line in golden.read_text().splitlines() if line.strip() not in SAVES]
 
-    lines = "".join(plan(of_istio(dict(row["config"]))).texts).splitlines(keepends=True)
+    lines = "".join(plan(of_istio(dict(row["config"]))).texts).splitlines()
 
-    # Istio added the rule for SYN after the pinned commit.
-    assert "".join(line for line in lines if "--syn -j ISTIO_TPROXY" not in line) == expected
+    # The data of commits before Istio 1.32 lacks the rule for SYN.
+    assert [line for line in lines if "--syn -j ISTIO_TPROXY" not in line or line in expected] == expected
 
 
 @pytest.mark.parametrize("ports", [(), (80,)])

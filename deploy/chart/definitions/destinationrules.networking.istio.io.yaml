@@ -155,7 +155,8 @@ spec:
                             items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                             x-kubernetes-preserve-unknown-fields: true
                             nullable: true
-                          minClusterSize: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, nullable: true}
+                          minClusterSize: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295,
+                            nullable: true}
                         nullable: true
                       warmupDurationSecs: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
                           .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
@@ -320,6 +321,7 @@ spec:
                       privateKey: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                       caCertificates: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                       credentialName: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                      caCertCredentialName: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                       subjectAltNames:
                         type: array
                         items: {type: string, x-kubernetes-preserve-unknown-fields: true}
@@ -469,7 +471,8 @@ spec:
                                   items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                   x-kubernetes-preserve-unknown-fields: true
                                   nullable: true
-                                minClusterSize: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, nullable: true}
+                                minClusterSize: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295,
+                                  nullable: true}
                               nullable: true
                             warmupDurationSecs: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
                                 .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
@@ -634,6 +637,7 @@ spec:
                             privateKey: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                             caCertificates: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                             credentialName: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                            caCertCredentialName: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                             subjectAltNames:
                               type: array
                               items: {type: string, x-kubernetes-preserve-unknown-fields: true}
@@ -823,7 +827,8 @@ spec:
                                   items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                   x-kubernetes-preserve-unknown-fields: true
                                   nullable: true
-                                minClusterSize: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, nullable: true}
+                                minClusterSize: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295,
+                                  nullable: true}
                               nullable: true
                             warmupDurationSecs: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
                                 .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
@@ -988,6 +993,7 @@ spec:
                             privateKey: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                             caCertificates: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                             credentialName: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                            caCertCredentialName: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                             subjectAltNames:
                               type: array
                               items: {type: string, x-kubernetes-preserve-unknown-fields: true}
@@ -1144,7 +1150,7 @@ spec:
                                         x-kubernetes-preserve-unknown-fields: true
                                         nullable: true
                                       minClusterSize: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0,
-                                        nullable: true}
+                                        maximum: 4294967295, nullable: true}
                                     nullable: true
                                   warmupDurationSecs: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string,
                                     pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$",
@@ -1310,6 +1316,7 @@ spec:
                                   privateKey: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                                   caCertificates: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                                   credentialName: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                                  caCertCredentialName: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                                   subjectAltNames:
                                     type: array
                                     items: {type: string, x-kubernetes-preserve-unknown-fields: true}

@@ -632,7 +632,7 @@ spec:
                           type: array
                           items: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648, maximum: 2147483647}
                           x-kubernetes-preserve-unknown-fields: true
-                        attempts: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648, maximum: 2147483647,
+                        attempts: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 2147483647,
                           default: 1}
                         backoff: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
                             .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true}

@@ -324,6 +324,8 @@ class _Resolver:
         for path, tls, _ in tls_blocks(rule):
             if tls.credentialName:
                 yield self._credential((*path, "credentialName"), tls.credentialName, [None])
+            if tls.caCertCredentialName and "://" not in tls.caCertCredentialName:
+                yield self._credential((*path, "caCertCredentialName"), tls.caCertCredentialName, [None])
 
     def _istio_gateway(self) -> Iterator[Reference]:
         gateway = self._document.resource

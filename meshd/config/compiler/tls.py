@@ -173,10 +173,8 @@ def web_tls(
         credentials: Whether the proxy may use the named Secrets.
     """
     mutual = settings.mode is ClientTLSmode.MUTUAL
-    # CA certificates are not secret, so all proxies may use a ConfigMap with them.
-    public = settings.credentialName.startswith(CONFIG_MAP)
-    secret = settings.credentialName if credentials and not public else ""
-    ca_secret = settings.credentialName if public else credential(secret) if secret else ""
+    secret = settings.credentialName if credentials and not settings.credentialName.startswith(CONFIG_MAP) else ""
+    ca_secret = ca_credential(settings, credentials=credentials)
     tls = UpstreamTls(
         mode=TlsMode.MUTUAL if mutual else TlsMode.SIMPLE,
         sni=settings.sni,
@@ -186,11 +184,18 @@ def web_tls(
         private_key=settings.privateKey if mutual else "",
         credential=credential(secret) if secret and mutual else "",
         insecure_skip_verify=bool(settings.insecureSkipVerify),
-        validation="" if settings.insecureSkipVerify or not ca_secret else f"{ca_secret}{CA_SUFFIX}",
+        validation="" if settings.insecureSkipVerify or not ca_secret else f"{credential(ca_secret)}{CA_SUFFIX}",
         revocations="" if settings.insecureSkipVerify else settings.caCrl,
         ecdh_curves=defaults.ecdh_curves,
     )
     return with_cipher_suites(tls, defaults.cipher_suites)
+
+
+def ca_credential(settings: ClientTLSSettings, *, credentials: bool) -> str:
+    """The Secret or ConfigMap with the CAs of a server; "" if there is none. ``credentials``: as in ``web_tls``."""
+    names = filter(None, (settings.caCertCredentialName, settings.credentialName))
+    # CA certificates are not secret, so all proxies may use a ConfigMap with them.
+    return next((name for name in names if credentials or name.startswith(CONFIG_MAP)), "")
 
 
 _Tls = TypeVar("_Tls", UpstreamTls, DownstreamTls)

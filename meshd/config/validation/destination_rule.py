@@ -41,6 +41,7 @@ from meshd.config.yaml.document import Document, Path
 from meshd.grouping import first_positions
 
 _SNI = re.compile(r"[A-Za-z0-9._*-]{1,255}")
+_CREDENTIALS = ("credentialName", "caCertCredentialName")
 _FILES = ("clientCertificate", "privateKey", "caCertificates", "caCrl")
 
 
@@ -112,9 +113,13 @@ def check_client_tls(tls: ClientTLSSettings, path: Path, *, namespace: str, priv
     """
     files = [name for name in _FILES if getattr(tls, name)]
     is_custom_tls = tls.mode in (ClientTLSmode.SIMPLE, ClientTLSmode.MUTUAL)
-    if tls.credentialName.startswith(CONFIG_MAP):
-        yield from _check_config_map(tls.credentialName, namespace, (*path, "credentialName"))
-    yield from check_secret_owner(tls.credentialName, namespace, (*path, "credentialName"))
+    credentials = [name for name in _CREDENTIALS if getattr(tls, name)]
+    for name in credentials:
+        yield from _check_credential(
+            getattr(tls, name), namespace, (*path, name), is_ignored=is_custom_tls and not private
+        )
+    if is_custom_tls and tls.caCertCredentialName and tls.caCrl:
+        yield error((*path, "caCrl"), "caCrl has no effect with caCertCredentialName: put the list there, as ca.crl")
     if is_custom_tls and tls.insecureSkipVerify:
         yield from _check_verification(tls, path)
     if is_custom_tls and tls.credentialName and files:
@@ -131,20 +136,25 @@ def check_client_tls(tls: ClientTLSSettings, path: Path, *, namespace: str, priv
         reason = (
             "ISTIO_MUTUAL uses the certificate of the workload" if tls.mode is ClientTLSmode.ISTIO_MUTUAL else "no TLS"
         )
-        for name in (*files, *(["credentialName"] if tls.credentialName else [])):
+        for name in (*files, *credentials):
             yield no_effect((*path, name), f"{name} has no effect with {tls.mode}: {reason}")
-    elif tls.credentialName and not private and not tls.credentialName.startswith(CONFIG_MAP):
-        yield no_effect(
-            (*path, "credentialName"),
-            "sidecars ignore credentialName unless the DestinationRule has a workloadSelector; gateways use it",
-        )
     yield from fields.check_not_empty(tls.subjectAltNames, (*path, "subjectAltNames"), "name")
     if tls.sni and not _SNI.fullmatch(tls.sni):
         yield error((*path, "sni"), f'"{tls.sni}" is not a valid server name')
 
 
+def _check_credential(name: str, namespace: str, path: Path, *, is_ignored: bool) -> Iterator[Problem]:
+    """``is_ignored``: whether sidecars get no Secret for this rule."""
+    yield from check_secret_owner(name, namespace, path)
+    if name.startswith(CONFIG_MAP):
+        yield from _check_config_map(name, namespace, path)
+    elif is_ignored:
+        reason = f"sidecars ignore {path[-1]} unless the DestinationRule has a workloadSelector; gateways use it"
+        yield no_effect(path, reason)
+
+
 def _check_verification(tls: ClientTLSSettings, path: Path) -> Iterator[Problem]:
-    unused = ["caCertificates", "subjectAltNames"]
+    unused = ["caCertificates", "caCertCredentialName", "subjectAltNames"]
     if tls.mode is ClientTLSmode.SIMPLE:
         unused.append("credentialName")
     for name in unused:

@@ -16,7 +16,12 @@ from typing import Any, Final
 import attrs
 
 from meshd.config.kinds.gateway_api.gateway import GatewayAddress, GatewayClass, Listener
-from meshd.config.kinds.gateway_api.references import HTTPExternalAuthFilter, HTTPHeader, HTTPHeaderFilter
+from meshd.config.kinds.gateway_api.references import (
+    CONTROL_HEADERS,
+    HTTPExternalAuthFilter,
+    HTTPHeader,
+    HTTPHeaderFilter,
+)
 from meshd.config.kinds.gateway_api.routes import (
     GRPCMethodMatch,
     GRPCRouteMatch,
@@ -34,7 +39,7 @@ from meshd.config.kinds.gateway_api.routes import (
     TCPRouteRule,
     TLSRouteRule,
 )
-from meshd.config.kinds.problems import Problem, error, warning
+from meshd.config.kinds.problems import Problem, error, no_effect, warning, with_paths
 from meshd.config.model.hosts import is_ip
 from meshd.config.validation import fields
 from meshd.config.yaml.document import Path
@@ -231,6 +236,10 @@ def _check_external_auth(authorizer: HTTPExternalAuthFilter, path: Path) -> Iter
             names, list_path = getattr(settings, field, ()), (*path, name, field)
             yield from fields.check_count(names, _MAX_AUTHORIZER_HEADERS, list_path, "headers")
             yield from fields.check_each(fields.check_header_name, names, list_path)
+    copied = () if authorizer.http is None else authorizer.http.allowedResponseHeaders
+    for header_path, header in with_paths(copied, *path, "http", "allowedResponseHeaders"):
+        if header.lower() in CONTROL_HEADERS:
+            yield no_effect(header_path, f"{header} is never copied, because it controls the request: remove it")
     if authorizer.http is not None and authorizer.http.path:
         yield from _AUTHORIZER_PATH.check(authorizer.http.path, (*path, "http", "path"))
 

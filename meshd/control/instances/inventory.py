@@ -262,7 +262,7 @@ class Inventory:
         with_proxy = {instance.workload for instance in existing if instance.is_pod and instance.is_in_mesh}
         missing = []
         for shortage, since in self._short_since.items():
-            labels = namespaces.get((shortage.cluster, shortage.namespace), {})
+            labels: Mapping[str, str] = namespaces.get((shortage.cluster, shortage.namespace), {})
             if workload_of(shortage) in with_proxy or gets_proxy(shortage, labels, mesh):
                 missing += read_missing_pods(shortage, now - since, mesh, self._clusters.events.of)
         return missing

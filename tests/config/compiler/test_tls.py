@@ -16,6 +16,7 @@ from meshd.config.compiler.tls import (
     web_tls,
     with_revocation_lists,
 )
+from meshd.config.documents.source import read_entries
 from meshd.config.kinds.fields import Map
 from meshd.config.kinds.kubernetes import Secret
 from meshd.config.kinds.mesh.config import MeshConfig, TLSConfig
@@ -29,7 +30,7 @@ from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, Listene
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import SecretRef
 from tests.support.builders.compiled import GATEWAY, cluster, compiled
-from tests.support.builders.documents import documents
+from tests.support.builders.documents import LOADER, documents
 from tests.support.builders.resources import http_gateway, joined, mesh_config, resource
 
 FILES = {"serverCertificate": "/c", "privateKey": "/k", "caCertificates": "/ca"}
@@ -376,3 +377,32 @@ def test_alpn_protocols_replace_the_default(*, http: bool) -> None:
     assert offered(ServerTLSmode.SIMPLE, "http/1.1", "h2") == ("http/1.1", "h2")
     assert offered(ServerTLSmode.MUTUAL, "postgresql") == ("postgresql",)
     assert offered(ServerTLSmode.ISTIO_MUTUAL, "x") == offered(ServerTLSmode.ISTIO_MUTUAL)
+
+
+@pytest.mark.parametrize(
+    ("name", "credentials", "validation"),
+    [
+        ("roots", True, "kubernetes://roots-cacert"),
+        ("roots", False, ""),
+        ("configmap://a/roots", False, "configmap://a/roots-cacert"),
+    ],
+)
+def test_the_cas_can_have_a_credential_of_their_own(name, credentials, validation) -> None:
+    settings = ClientTLSSettings(mode=ClientTLSmode.MUTUAL, credentialName="client", caCertCredentialName=name)
+    tls = web_tls(settings, (), TlsDefaults(), credentials=credentials)
+    assert (tls.validation, tls.credential) == (validation, "kubernetes://client" if credentials else "")
+
+
+@pytest.mark.parametrize(
+    ("more", "problem"),
+    [
+        ("roots, caCrl: /crl", "caCrl has no effect with caCertCredentialName"),
+        ("roots, insecureSkipVerify: true", "caCertCredentialName has no effect with insecureSkipVerify"),
+        ("'configmap://other/roots'", "is in another namespace"),
+        ("'kubernetes-gateway://other/roots'", "is in another namespace"),
+        ("roots", "sidecars ignore caCertCredentialName"),
+    ],
+)
+def test_a_credential_for_cas_that_cannot_work_is_reported(more, problem) -> None:
+    (entry,) = read_entries(LOADER, client_rule("SIMPLE", f", caCertCredentialName: {more}").encode(), "rule.yaml")
+    assert any(problem in finding.message for finding in entry.findings)

@@ -53,6 +53,7 @@ NEWER = {
     ),
     ("HTTPRoute", "appendHeaders"),
     ("HTTPRoute", "websocketUpgrade"),
+    ("ClientTLSSettings", "caCertCredentialName"),
     ("JWTRule", "presence"),
     ("LoadBalancerSettings", "backendUtilization"),
     ("MeshConfig", "defaultInboundHttpRetryPolicy"),
@@ -65,6 +66,8 @@ NEWER = {
     ("ServerTLSSettings", "ecdhCurves"),
 }
 """In Istio's code and not yet in the list, in Istio 1.4 and not any more, or only in meshd."""
+NEWER_TYPES = {("ZoneAwareLoadBalancerSetting", "minClusterSize"): "google.protobuf.UInt32Value"}
+"""Changed in Istio's code, and not yet in the list."""
 STATUSES = {"ServiceEntryStatus", "ServiceEntryAddress"}
 UNUSED = {("type/v1beta1/selector.proto", "PortSelector"), ("type/v1beta1/selector.proto", "WorkloadMode")}
 """Messages of which no field of a kind here is made."""
@@ -166,7 +169,7 @@ def test_every_type_is_istios(protos: Protos) -> None:
     for message, resource in pairs(protos):
         named = dict(fields(resource))
         for name, row in protos.fields.get(message, {}).items():
-            wanted = istio_type(protos, message, row["type"])
+            wanted = istio_type(protos, message, NEWER_TYPES.get((message[1], name), row["type"]))
             found = type_text(named[name].type)
             if wanted not in (found, plain(found)):
                 wrong.append((message[1], name, wanted, found))

@@ -20,7 +20,14 @@ pytestmark = pytest.mark.corpus
 
 Schema = dict[str, Any]
 
-DURATIONS = {"idleTimeout", "budgetInterval", "ttl"}
+DURATIONS = {
+    "idleTimeout",
+    "budgetInterval",
+    "ttl",
+    "weightExpirationPeriod",
+    "weightStabilizationPeriod",
+    "weightUpdatePeriod",
+}
 """Durations that the schemas have as any text."""
 
 # Mixer's kinds had no schema that said anything.

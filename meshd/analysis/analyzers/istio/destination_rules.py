@@ -12,13 +12,13 @@ import attrs
 
 from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, for_each
 from meshd.analysis.analyzers.typos import misspelt_label
+from meshd.config.compiler.tls import ca_credential
 from meshd.config.kinds.networking.destination_rule import ClientTLSmode, ClientTLSSettings, DestinationRule, Subset
 from meshd.config.kinds.problems import ANY_RESOURCE, Level, MissingKind, MissingTarget, Problem
 from meshd.config.model.codes import Code
 from meshd.config.model.discovery.kubernetes import KnownWorkload, labels_text
 from meshd.config.model.discovery.localities import NODE, ZONE
 from meshd.config.model.discovery.workloads import selects
-from meshd.config.model.gateway_api.annotations import CONFIG_MAP
 from meshd.config.model.hosts import is_wildcard, resolve
 from meshd.config.yaml.document import Document, Path
 
@@ -213,8 +213,7 @@ def _lacks_ca_certificates(tls: ClientTLSSettings | None, *, from_secret: bool) 
         tls is not None
         and tls.mode in {ClientTLSmode.SIMPLE, ClientTLSmode.MUTUAL}
         and not tls.caCertificates
-        and not (tls.credentialName and from_secret)
-        and not tls.credentialName.startswith(CONFIG_MAP)
+        and not ca_credential(tls, credentials=from_secret)
     )
 
 

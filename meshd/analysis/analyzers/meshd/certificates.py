@@ -463,13 +463,16 @@ def _check_client_tls(
 ) -> Iterator[Problem]:
     if tls.mode not in {ClientTLSmode.SIMPLE, ClientTLSmode.MUTUAL}:
         return
+    if tls.caCertCredentialName:
+        ca_path = (*path, "caCertCredentialName")
+        yield from _check_authorities(lookup, ca_path, tls.caCertCredentialName, (document.namespace,))
     if tls.credentialName:
         field_path = (*path, "credentialName")
         secret = lookup.secret(tls.credentialName, document.namespace)
         if secret is not None and tls.mode is ClientTLSmode.MUTUAL:
             from_secret = lookup.of_secret(secret)
             yield from lookup.problems(field_path, from_secret, is_client=True) if from_secret.chain else ()
-        if not tls.insecureSkipVerify:
+        if not (tls.insecureSkipVerify or tls.caCertCredentialName):
             yield from _check_authorities(lookup, field_path, tls.credentialName, (document.namespace,))
         return
     key_pair = lookup.of_files(tls.clientCertificate, tls.privateKey) if tls.mode is ClientTLSmode.MUTUAL else None
@@ -514,7 +517,8 @@ def _other_secret_names(document: Document) -> Iterator[str]:
     """The names of Secrets in other resources."""
     resource = document.resource
     if isinstance(resource, DestinationRule):
-        yield from (tls.credentialName for _, tls, _ in tls_blocks(resource) if tls.credentialName)
+        for _, tls, _ in tls_blocks(resource):
+            yield from filter(None, (tls.credentialName, tls.caCertCredentialName))
     elif isinstance(resource, KubernetesGateway | ListenerSet):
         yield from (each.name for _, each in certificate_refs(document))
         if isinstance(resource, KubernetesGateway) and resource.tls is not None:

@@ -11,12 +11,12 @@ from typing import Final
 import attrs
 
 from meshd.config.kinds.gateway_api.references import (
+    CONTROL_HEADERS,
     ExternalAuthProtocol,
     GRPCAuthConfig,
     HTTPAuthConfig,
     HTTPExternalAuthFilter,
 )
-from meshd.policy.headers.edits import FRAMING
 from meshd.protocol.snapshot.filters import ExternalAuthorization, RouteAuthorization
 from meshd.protocol.snapshot.matches import HeaderOperations, MatchKind, StringMatch
 from meshd.protocol.snapshot.names import is_editable_header
@@ -25,7 +25,7 @@ from meshd.text import exclusion_regex
 CHECK_TIMEOUT: Final = 10.0
 """The filter has no field for it. This is the default of Envoy Gateway."""
 
-_NOT_COPIED: Final = frozenset({*FRAMING, ":*", "host", "content-type", "content-encoding", "x-envoy-*", "x-meshd-*"})
+_NOT_COPIED: Final = frozenset({*CONTROL_HEADERS, ":*", "content-type", "content-encoding", "x-envoy-*", "x-meshd-*"})
 """These headers describe the authorizer's response itself. In the request, they would damage its body or its route."""
 _ALL_HEADERS: Final = (StringMatch(MatchKind.REGEX, exclusion_regex(_NOT_COPIED)),)
 
@@ -34,7 +34,6 @@ def compile_route_authorization(
     settings: HTTPExternalAuthFilter, edits: HeaderOperations, *, resource: str, host: str, cluster: str
 ) -> RouteAuthorization:
     """The filter of a route. ``edits`` change the request before the check."""
-    # The API says both that a longer body is refused and that it is cut. An authorizer cannot check the missing part.
     max_body_size = 0 if settings.forwardBody is None else settings.forwardBody.maxSize or 0
     authorization = ExternalAuthorization(
         host, (), cluster=cluster, host=host, timeout=CHECK_TIMEOUT, max_body_size=max_body_size, resource=resource
@@ -44,7 +43,8 @@ def compile_route_authorization(
         return RouteAuthorization(attrs.evolve(authorization, grpc=True, request_headers=sent), edits)
     http = settings.http or HTTPAuthConfig()
     prefix = (http.path or "").lstrip("/")
-    copied = _name_matches(each for each in http.allowedResponseHeaders if each.lower() not in {*FRAMING, "host"})
+    copied = _name_matches(each for each in http.allowedResponseHeaders if each.lower() not in CONTROL_HEADERS)
+    # Since 1.7.1, the API copies nothing without a list. Clients could then forge the headers that an application trusts.
     authorization = attrs.evolve(
         authorization,
         path_prefix=prefix and f"/{prefix}",

@@ -142,6 +142,27 @@ class GRPCAuthConfig:
     allowedHeaders: tuple[str, ...] = ()
 
 
+CONTROL_HEADERS: Final = frozenset(
+    {
+        "content-length",
+        "transfer-encoding",
+        "te",
+        "connection",
+        "keep-alive",
+        "upgrade",
+        "proxy-connection",
+        "trailer",
+        "http2-settings",
+        "expect",
+        "host",
+        "authority",
+        "proxy-authenticate",
+        "proxy-authorization",
+    }
+)
+"""Never copied from the response of an authorizer, because they can smuggle a request (Gateway API 1.7.1)."""
+
+
 @attrs.frozen
 class HTTPAuthConfig:
     """The prefix of the path for an HTTP authorizer, the headers that it gets, and those that it may add to a request."""

@@ -12,7 +12,7 @@ from typing import Annotated, ClassVar
 
 import attrs
 
-from meshd.config.kinds.fields import Duration, Int32, Map, Range
+from meshd.config.kinds.fields import Duration, Int32, Map, Natural, Range
 from meshd.config.kinds.gateway_api.references import (
     NO_EXTENSIONS,
     BackendRef,
@@ -211,7 +211,7 @@ class HTTPRouteRetry:
     """When to retry, and how often."""
 
     codes: tuple[Int32, ...] = ()
-    attempts: Int32 = 1
+    attempts: Natural = 1
     backoff: Duration | None = None
 
 

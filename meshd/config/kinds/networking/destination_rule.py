@@ -120,7 +120,7 @@ class ZoneAwareLoadBalancerSetting:
     enabled: bool | None = None
     failover: tuple[Failover, ...] = ()
     failoverPriority: tuple[str, ...] = ()
-    minClusterSize: UInt64 | None = None
+    minClusterSize: UInt32 | None = None
 
 
 @attrs.frozen
@@ -263,6 +263,7 @@ class ClientTLSSettings:
     privateKey: str = ""
     caCertificates: str = ""
     credentialName: str = ""
+    caCertCredentialName: str = ""
     subjectAltNames: tuple[str, ...] = ()
     sni: str = ""
     insecureSkipVerify: bool | None = None

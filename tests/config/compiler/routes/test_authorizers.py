@@ -95,3 +95,14 @@ def test_the_filter_of_a_backend_closes_its_requests():
     assert (action.status, "ExternalAuth of a backendRef" in action.reason) == (500, True)
     shared = only_route(http_route(rule(to=f"{checked}, {{name: pay, port: 80}}"))).action
     assert [name for name, _ in shared.missing] == [shared.clusters[0].cluster]
+
+
+@pytest.mark.parametrize("listed", ["", "x-user, x-hop, Proxy-Authorization, http2-settings"])
+async def test_control_headers_of_the_authorizer_are_never_copied(nursery, autojump_clock, listed):
+    text = EDGE + http_route(rule(check(more=f"http: {{allowedResponseHeaders: [{listed}]}}")))
+    proxy = await proxies.start_proxy(nursery, text, proxies.GATEWAY)
+    names = ("x-user", "x-hop", "proxy-authorization", "http2-settings")
+    headers = [(b"connection", b"x-hop"), *((name.encode(), b"a") for name in names)]
+    proxy.login.script(answer(200, headers=headers))
+    assert await proxy.status() == 200
+    assert [name for name in names if proxy.received(name)] == ["x-user"]

@@ -2,6 +2,7 @@
 
 import os
 import shutil
+from urllib.error import HTTPError
 
 import attrs
 import pytest
@@ -26,7 +27,10 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(400), needs_kubernetes]
 def cluster(tmp_path_factory):
     with kubernetes(tmp_path_factory.mktemp("cluster")) as running:
         # A new server creates its default roles a little later.
-        until(lambda: running.ask("GET", "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings/system:discovery"))
+        until(
+            lambda: running.ask("GET", "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings/system:discovery"),
+            ignoring=HTTPError,
+        )
         yield running
 
 
@@ -43,6 +47,11 @@ def controller(kind, name, **spec):
     return {"apiVersion": "apps/v1", "kind": kind, "metadata": {"name": name}, "spec": spec}
 
 
+def kinds_with_failures(cluster):
+    events = cluster.ask("GET", f"/api/v1/events?fieldSelector=reason={FAILED_CREATE}")["items"]
+    return {event["involvedObject"]["kind"] for event in events}
+
+
 def reason_of(shortage, details):
     events = details.events.of("", shortage.namespace, shortage.uid) or ()
     return shortage.problem or next((event.message for event in events if event.reason == FAILED_CREATE), "")
@@ -51,15 +60,20 @@ def reason_of(shortage, details):
 @pytest.mark.skipif(not MANAGER, reason="needs kube-controller-manager")
 async def test_the_role_of_the_chart_shows_why_each_controller_lacks_pods(cluster, tmp_path):
     account, details = str(chart_account(cluster)), ClusterDetails()
-    cluster.create("/api/v1/namespaces/default/resourcequotas", "no-pods", spec={"hard": {"pods": "0"}})
+    quotas, no_pods = "/api/v1/namespaces/default/resourcequotas", {"pods": "0"}
+    cluster.create(quotas, "no-pods", spec={"hard": no_pods})
+    # A quota applies only once it has a status, and its controller could be too late.
+    cluster.ask("PATCH", f"{quotas}/no-pods/status", {"status": {"hard": no_pods, "used": no_pods}})
     cluster.create("/api/v1/nodes", "worker")
     cluster.ask("PATCH", "/api/v1/nodes/worker", {"spec": {"taints": None}})
     cluster.apply(controller("Deployment", "stopped", replicas=0))
     for kind in CONTROLLERS:
         cluster.apply(controller(kind, kind.lower()))
     command = [MANAGER, f"--kubeconfig={cluster.kubeconfig()}", "--leader-elect=false", "--secure-port=0"]
-    command.append("--controllers=deployment,replicaset,statefulset,daemonset,resourcequota")
+    command.append("--controllers=deployment,replicaset,statefulset,daemonset")
     with ServerProcess(command, tmp_path / "manager.log", lambda: True):
+        # The source reads the events of an object only every 30 seconds.
+        until(lambda: kinds_with_failures(cluster) >= {"StatefulSet", "DaemonSet"})
         async with open_dependencies() as outside, trio.open_nursery() as nursery:
             source = KubernetesSource(
                 lambda: read_service(account, os.environ),
@@ -69,6 +83,7 @@ async def test_the_role_of_the_chart_shows_why_each_controller_lacks_pods(cluste
             )
             nursery.start_soon(source.run, lambda _sources: None)
             explained = set()
+            nursery.cancel_scope.relative_deadline = 120
             while len(explained) < len(CONTROLLERS):
                 await trio.sleep(0.2)
                 explained = {each.name for each in details.shortages() if "no-pods" in reason_of(each, details)}
