@@ -91,10 +91,22 @@ class Format:
     body: Callable[[Message], object]
     max_length: int = 4000
     """Of the text. Slack splits a longer one, which would end its code block."""
+    query: str = ""
+    """A parameter that the request needs."""
+
+    def request_url(self, url: str) -> str:
+        """Return the URL of a webhook with that parameter."""
+        if not self.query:
+            return url
+        parts = urlsplit(url)
+        name = self.query.partition("=")[0]
+        others = [each for each in parts.query.split("&") if each and each.partition("=")[0] != name]
+        return parts._replace(query="&".join((*others, self.query))).geturl()
 
 
 FORMATS: Final = (
-    Format("Discord", r"/api(/v\d+)?/webhooks/\d+/[^/]+/?$", _discord_body, max_length=2000),
+    # Without ``wait``, Discord responds with 204 before it has saved the message, and reports no error after that.
+    Format("Discord", r"/api(/v\d+)?/webhooks/\d+/[^/]+/?$", _discord_body, max_length=2000, query="wait=true"),
     Format("Slack", r"/api(/v\d+)?/webhooks/\d+/[^/]+/slack/?$", _slack_body, max_length=2000),
     Format("Google Chat", r"/messages/?$", _google_body),
     Format("Teams", r"/triggers/[^/]+/paths/invoke|/webhookb2/", _teams_body),

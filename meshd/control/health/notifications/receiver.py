@@ -59,7 +59,7 @@ class Receiver:
         chat = format_of(url)
         body = encode_message(message, chat)
         name = f"the receiver at {origin_of(url).host}"
-        service = Service(name, url, trust=Trust(self.settings.roots), limits=LIMITS, external=True)
+        service = Service(name, chat.request_url(url), trust=Trust(self.settings.roots), limits=LIMITS, external=True)
         try:
             with closing(ServiceClient(service, self.context)) as client:
                 response = await client.request("POST", headers=[("content-type", "application/json")], body=body)

@@ -242,3 +242,9 @@ async def test_the_forward_proxy_is_used(site, autojump_clock):
     with pytest.raises(PostFailed, match="HTTPS_PROXY") as raised:
         await Receiver(NotifySettings(f"https://chat.test{PATH}"), context).post([])
     assert "topsecret" not in str(raised.value)
+
+
+@pytest.mark.parametrize(("query", "sent"), [("", "wait=true"), ("?wait=false&thread_id=2", "thread_id=2&wait=true")])
+async def test_discord_must_confirm_that_it_has_saved_the_message(site, query, sent):
+    await Receiver(NotifySettings(f"http://{HOST}/api/webhooks/1/token{query}"), site.context).post([])
+    assert [request.target.decode() for request in site.webhook.requests] == [f"/api/webhooks/1/token?{sent}"]
