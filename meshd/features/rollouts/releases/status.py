@@ -18,7 +18,15 @@ from meshd.features.rollouts.releases.states import Confirming, Replacing
 from meshd.features.rollouts.releases.steps import MAX_START_TIME, Decision
 from meshd.features.rollouts.releases.waiting import MIN_STEP_REQUESTS
 from meshd.protocol.messages.health import OK, TRAFFIC, WARNING, Line
-from meshd.protocol.messages.rollouts import ERRORS, UNJUDGED, InactiveVersion, RolloutRow, version_name
+from meshd.protocol.messages.rollouts import (
+    ERRORS,
+    FAILED,
+    PROMOTED,
+    UNJUDGED,
+    InactiveVersion,
+    RolloutRow,
+    version_name,
+)
 from meshd.text import first_names
 
 MIN_DIRECT_CALLS: Final = 20
@@ -178,8 +186,14 @@ def with_deploy_failure(row: RolloutRow, failure: DeployFailure | None) -> Rollo
     """Return the row with a failed deployment, until the next release begins."""
     if failure is None or failure.at < row.since:
         return row
-    # The message of an aborted release already has the reason.
-    message = row.message if failure.reason in row.message else f"{row.message}; {failure.reason}"
+    if failure.reason in row.message:
+        # The message of an aborted release already has the reason.
+        message = row.message
+    elif row.phase in (PROMOTED, FAILED, UNJUDGED):
+        # This verdict belongs to the previous release.
+        message = f"{failure.reason}; {version_name(row.stable)} is the stable version"
+    else:
+        message = f"{failure.reason}; {row.message}"
     return attrs.evolve(row, message=message, deploy_failed_at=failure.at)
 
 
