@@ -17,6 +17,7 @@ After a bug, a loop restarts with backoff, and the others continue (``net/owners
 from __future__ import annotations
 
 import logging
+import os
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -50,7 +51,14 @@ from meshd.net.owners import Contained, Owner, run_job, run_owned
 from meshd.net.timers import next_tick
 from meshd.net.writes import STATE_WRITES
 from meshd.protocol.messages.problems import HEALTH_PENDING, LINK_PROBLEM_HEADER, ApplicationFault
-from meshd.protocol.messages.proxy import MAX_REASON_LENGTH, ContainerPort, Registration, header_text, write
+from meshd.protocol.messages.proxy import (
+    MAX_REASON_LENGTH,
+    PROCESS_HEADER,
+    ContainerPort,
+    Registration,
+    header_text,
+    write,
+)
 from meshd.text import mask_unprintable
 
 if TYPE_CHECKING:
@@ -110,6 +118,7 @@ class Agent:
             neighbours=deps.neighbours,
         )
         self.call_reports = CallReportSender(deps.rng, callbacks.calls, self._save_compared_names)
+        self._process_id = os.urandom(8).hex().encode()
         self.credential_headers: ReportHeaders = ()
         """For each registration and poll, if the certificate alone does not entitle the proxy to them."""
         self._registration = config.registration
@@ -400,9 +409,10 @@ class Agent:
         With several control planes, they include the present version, because only one control plane is polled.
         They also name the control planes that fail, because these may share nothing else with the others.
         """
+        headers = (*self._report_headers(), (PROCESS_HEADER, self._process_id))
         if len(self._failover) == 1:
-            return self._report_headers()
-        return (*self._report_headers(), *self._poller.status_headers(), *self._failed_links(receiver))
+            return headers
+        return (*headers, *self._poller.status_headers(), *self._failed_links(receiver))
 
     def _failed_links(self, receiver: Address) -> ReportHeaders:
         now = trio.current_time()

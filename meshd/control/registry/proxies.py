@@ -426,8 +426,9 @@ class Nodes:
         *,
         via: str = "",
         connection: str = "",
+        process: bytes = b"",
     ) -> Node:
-        """Register a proxy, or renew its registration. ``via`` and ``connection``: see ``Node``.
+        """Register a proxy, or renew its registration. ``via``, ``connection`` and ``process``: see ``Node``.
 
         Raises:
             TooManyNodes: a limit is reached.
@@ -463,7 +464,7 @@ class Nodes:
         node.certificate_expiry = certificate_expiry
         node.via, node.is_local = via, not via
         node.registered_at = now
-        if node.move(workload, connection, now, self.limits.ttl):
+        if node.move(workload, connection, process, now, self.limits.ttl):
             log.warning("two machines have the same hostname", extra={"node": key.name, "at": node.origin})
         if changed:
             _log_health_change(key, node.workload, workload)

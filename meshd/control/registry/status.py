@@ -140,12 +140,14 @@ class Node:
     registered_at: float = 0.0
     """trio's clock: the time of that registration."""
     connection: str = ""
-    """The client's address and port of that registration. They identify the process."""
+    """The client's address and port of that registration."""
+    process: bytes = attrs.field(default=b"", kw_only=True)
+    """The ``PROCESS_HEADER`` of that registration."""
     moved_from: str = ""
     """Its previous address."""
     previous_connection: str = ""
     moved_at: float = -math.inf
-    """trio's clock: when its address changed."""
+    """trio's clock: when its address or its process changed."""
     alternating_since: float = math.inf
     """trio's clock: since when two processes register in turn."""
     duplicate_at: float = -math.inf
@@ -203,14 +205,17 @@ class Node:
         """Return the endpoints that it ejects now (trio's clock)."""
         return self.ejections.after(now - self.reported_at) if self.ejections else NO_EJECTIONS
 
-    def move(self, workload: Workload, connection: str, now: float, ttl: float) -> bool:
+    def move(self, workload: Workload, connection: str, process: bytes, now: float, ttl: float) -> bool:
         """Record its address. Return whether this reveals a second proxy with the same name.
 
         ``ttl``: the lifetime of a registration.
         """
         before, address, duplicate_at = self.origin, _origin(workload, connection), self.duplicate_at
         last, self.connection = self.connection, connection
-        if not (before and address) or address == before:
+        # Behind one NAT, or with the same private address, only the process differs.
+        is_other_process, self.process = process != self.process, process
+        has_moved = bool(before and address) and address != before
+        if not (has_moved or is_other_process):
             return False
         if (address, connection) != (self.moved_from, self.previous_connection) or now - self.moved_at >= ttl:
             self.alternating_since = now
@@ -445,12 +450,16 @@ def duplicate_name_findings(nodes: Iterable[Node]) -> tuple[Finding, ...]:
         Finding(
             DUPLICATE_NAME,
             Level.WARNING,
-            f"two proxies have the name {node.key.name}, at "
-            f"{' and '.join(sorted((node.origin, node.moved_from)))}."
+            f"two proxies have the name {node.key.name}, at {_places(node)}."
             " Callers reach only one of them at a time. Give their machines different hostnames",
         )
         for node in nodes
     )
+
+
+def _places(node: Node) -> str:
+    addresses = {node.origin, node.moved_from}
+    return " and ".join(sorted(addresses if len(addresses) > 1 else {node.connection, node.previous_connection}))
 
 
 def named_nodes(name: str, nodes: Iterable[Node]) -> list[Node]:

@@ -75,6 +75,8 @@ METRICS_HEADER = b"meshd-metrics"
 """On registrations: the address at which the proxy listens for ``/stats/prometheus``."""
 PRIVATE_METRICS_HEADER = b"meshd-metrics-private"
 """On registrations: the proxy gives that page only to clients with private addresses."""
+PROCESS_HEADER = b"meshd-process"
+"""On registrations: a random ID. It tells apart two proxies that have the same name and the same address."""
 GENERATION_HEADER = b"meshd-generation"
 """On every response to a poll: ``<epoch>.<count>``. The epoch changes with each start of the control plane; within one
 epoch, the count never decreases."""

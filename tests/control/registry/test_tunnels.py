@@ -18,7 +18,7 @@ from meshd.control.graph.builder import CallReports
 from meshd.control.instances.instance import State
 from meshd.control.registry import proxies
 from meshd.control.registry.proxies import NodeFile, TooManyNodes
-from meshd.control.registry.status import MAX_OVERLAP_TIME, NodeKey
+from meshd.control.registry.status import MAX_OVERLAP_TIME, NodeKey, duplicate_name_findings
 from meshd.control.sources.sidecars import workloads
 from meshd.control.sources.sidecars.tunnels import CLOSED, NO_GATEWAY, tunnel_documents
 from meshd.control.sources.sidecars.workloads import THIS_MACHINE, Workload
@@ -320,3 +320,17 @@ async def test_two_homes_with_the_same_hostname_are_reported(nodes, autojump_clo
         nodes.register(node_key(), workload(**AT_HOME), DOMAIN, 7.0, connection=f"192.0.2.{number % 2}:4000")
         await trio.sleep(1)
     assert nodes.duplicates
+
+
+@pytest.mark.parametrize(
+    ("process_at", "is_reported"),
+    [(lambda second: second % 2, True), (lambda _: 0, False), (lambda second: second > 8 or second % 2 == 1, False)],
+    ids=["two machines", "two connections of one proxy", "a hot restart"],
+)
+async def test_two_machines_behind_one_nat_are_reported(nodes, autojump_clock, process_at, is_reported):
+    for second in range(int(MAX_OVERLAP_TIME) + 4):
+        sender = {"connection": f"192.0.2.1:400{second % 2}", "process": b"%d" % process_at(second)}
+        nodes.register(node_key(), workload(**AT_HOME), DOMAIN, 7.0, **sender)
+        await trio.sleep(1)
+    findings = duplicate_name_findings(nodes.duplicates)
+    assert ["at 192.0.2.1:4000 and 192.0.2.1:4001." in each.message for each in findings] == [True] * is_reported

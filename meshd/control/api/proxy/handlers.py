@@ -40,6 +40,7 @@ from meshd.protocol.messages.proxy import (
     MAX_SECRET_BATCH_SIZE,
     METRICS_HEADER,
     PRIVATE_METRICS_HEADER,
+    PROCESS_HEADER,
     STATUS_HEADER,
     PartsRequest,
     PollStatus,
@@ -192,8 +193,10 @@ class ProxyApi:
         scope = before.scope if before else None
         try:
             expiry, via = request.caller.certificate_expiry, request.caller.from_outside
-            connection = str(request.caller.peer)
-            node = self._nodes.register(key, workload, spiffe.trust_domain, expiry, via=via, connection=connection)
+            connection, process = str(request.caller.peer), (request.headers.get(PROCESS_HEADER) or b"")[:64]
+            node = self._nodes.register(
+                key, workload, spiffe.trust_domain, expiry, via=via, connection=connection, process=process
+            )
         except TooManyNodes as error:
             raise Refusal(429, "too_many_nodes", str(error), retry_after=30 * SECONDS) from error
         node.serial = request.caller.serial
