@@ -7,7 +7,8 @@ from importlib.resources import files
 import pytest
 
 from meshd.unknown import UNKNOWN
-from tests.support.results.table import cells_of, rows_of, scenarios
+from tests.support.results.repeated import ACTING_AGAIN, JUDGING, REPEATED
+from tests.support.results.table import PAGE, cells_of, rows_of, scenarios
 from tests.support.results.trial import Trial
 from tests.support.results.without_result import RUNNING, SHOWING, command_tree
 from tests.support.system.programs import needs_linux
@@ -24,7 +25,7 @@ SHOWING_VIEWS = {"service", "call"}
 def run_scenario(key, home, request, *, has_reader):
     cell = "1: the secret is lost" if key in SHOWS_A_SECRET and not has_reader else CELLS[key]
     with ExitStack() as stack:
-        trial = Trial(home, cell, request, stack, has_reader)
+        trial = Trial(home, cell, request, stack, has_reader, is_repeated=has_reader and key[1] == "yes")
         scenarios()[key](trial)
     assert trial.is_judged
 
@@ -44,6 +45,15 @@ def test_each_command_has_a_row_or_needs_none():
     with_row = {name.partition(" -")[0] for row in rows_of("Commands") for name in row.split(", ")}
     assert with_row == commands - {*SHOWING, *RUNNING}
     assert commands >= {*SHOWING, *RUNNING}
+
+
+@pytest.mark.slow
+def test_each_command_is_known_to_be_harmless_when_repeated():
+    """``test_result`` runs each command of ``REPEATED`` twice."""
+    commands = [name for name, is_group in command_tree().items() if not is_group]
+    assert sorted([*REPEATED, *ACTING_AGAIN, *JUDGING, *SHOWING, *RUNNING]) == sorted(commands)
+    listed = PAGE.read_text("utf-8").partition("Only these commands act each time")[2].partition("\n## ")[0]
+    assert set(re.findall("`([^`]+)`", listed)) == {*ACTING_AGAIN, "quota --reset"}
 
 
 def test_each_console_view_has_a_row_or_needs_none():

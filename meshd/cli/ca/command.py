@@ -70,7 +70,8 @@ def rotate(
     force: Annotated[
         bool,
         typer.Option(
-            "--force", help="Run the step even if some proxies lose their connections and must rejoin the mesh."
+            "--force",
+            help="Run the step even if some proxies lose their connections and must rejoin the mesh. With --all, begin although the last rotation has not ended.",
         ),
     ] = False,
     state: StateOption = None,

@@ -107,10 +107,17 @@ def _take_step(steps: RotationSteps, step: str, *, force: bool) -> str:
             " docs/security/revoke-and-recover.md"
         )
         return f"{roots} no longer trusted{keys if force else ''}"
+    is_prepared = steps.own_ca.successor() is not None
+    if not (force or is_prepared) and any(map(steps.roots.is_retiring, steps.old_roots())):
+        raise RotationRefused(
+            "the last rotation has not ended: its new root already signs, and `meshd ca show` shows when the old one is"
+            " removed. To begin another one anyway, add --force"
+        )
     steps.prepare(by_itself=True)
     is_running = steps.reports.read().are_running
     actor = "the control plane runs" if is_running else "no control plane is running: as soon as one starts, it runs"
-    return f"created a new root; {actor} the other steps over time, and `meshd ca show` shows the progress"
+    root = "a new root already exists" if is_prepared else "created a new root"
+    return f"{root}; {actor} the other steps over time, and `meshd ca show` shows the progress"
 
 
 def _open_rotation(state: Path | None) -> RotationSteps:

@@ -81,8 +81,9 @@ class BanEditor:
             ConfigError: the name cannot be banned, or the ban cannot be stored.
         """
         ban = Ban(*self._parse_target(target, node), self.wall_clock(), sanitize_reason(reason))
-        # A repeated ban keeps the certificates of the first one, which the audit log may no longer have.
-        ban = next((attrs.evolve(ban, serials=each.serials) for each in self._store.all if each.key == ban.key), ban)
+        if first := next((each for each in self._store.all if each.key == ban.key), None):
+            # A repeated ban keeps the time of the first one, and its certificates, which the audit log may have lost.
+            ban = attrs.evolve(first, reason=ban.reason or first.reason)
         self._store.add(ban)
         return ban
 

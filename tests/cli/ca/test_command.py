@@ -86,3 +86,13 @@ def test_a_directory_as_istios_secret_has_it(tmp_path: Path, names: tuple[str, s
     for name, text in zip(names, (below.pem, key_to_pem(below.key), root.pem), strict=True):
         (tmp_path / (name if "." in name else f"{name}.pem")).write_text(text)
     assert FileSource(CaFiles.inside(tmp_path)).read().chain_pem.strip() == root.pem.strip()
+
+
+def test_a_repeated_rotation_creates_no_second_root(state: Path) -> None:
+    run("rotate", "--all", state=state)
+    assert "a new root already exists" in run("rotate", "--all", state=state)
+    run("rotate", "activate", state=state)
+    result = invoke("ca", "rotate", "--all", "--state", state)
+    assert "the last rotation has not ended" in str(result.exception)
+    assert run("show", "--pem", state=state).count("BEGIN CERTIFICATE") == 2
+    assert "created a new root" in run("rotate", "--all", "--force", state=state)

@@ -90,6 +90,7 @@ def adds_an_operator(trial):
     flags = state_flags(trial)
     trial.judge("operator", "add", "ben", *flags, says="ben has the role viewer")
     assert "ben" in trial.run("operator", "list", *flags)
+    trial.judge("operator", "remove", "ben", *flags, says="no longer an operator")
 
 
 def no_such_operator(trial):

@@ -17,6 +17,7 @@ from pathlib import Path
 import attrs
 import pytest
 
+from tests.support.results.repeated import REPEATED, files_below
 from tests.support.system.forked_commands import Forked
 from tests.support.system.programs import PATIENCE, environment, finished_forked
 
@@ -29,6 +30,8 @@ class Trial:
     request: pytest.FixtureRequest
     stack: ExitStack
     has_reader: bool = True
+    is_repeated: bool = False
+    """Whether ``judge`` runs a command of ``REPEATED`` again."""
     is_judged: bool = False
 
     def enter(self, context):
@@ -68,7 +71,22 @@ class Trial:
         if self.has_reader:
             assert re.search(says, text), text
             assert ("the result is unknown" in text) == (code == 4), text
+        if self.is_repeated:
+            self._repeat(tuple(map(str, arguments)), all_variables, directory or self.home)
         self.is_judged = True
+
+    def _repeat(self, arguments, variables, directory):
+        expected = REPEATED.get(arguments[0], REPEATED.get(" ".join(arguments[:2])))
+        if expected is None:
+            return
+        before, log = files_below(self.home), self.home / "judged-output"
+        with log.open("wb") as output:
+            command = Forked(arguments, variables, directory, output)
+        self.stack.callback(command.kill)
+        code = command.wait(PATIENCE)
+        after = files_below(self.home)
+        changed = sorted(name for name in before | after if before.get(name) != after.get(name))
+        assert (code, changed) == (expected, []), f"{code=}, {changed=}: {log.read_text()}"
 
     def shows(self, page_text):
         """The text of a console page must contain the quoted words with which the cell begins."""

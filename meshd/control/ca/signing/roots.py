@@ -189,6 +189,10 @@ class Roots:
         """
         files.create(self.directory / f"{name}.retired", b"")
 
+    def is_retiring(self, name: str) -> bool:
+        """Whether a root is marked for removal."""
+        return (self.directory / f"{name}.retired").exists()
+
     def retired(self) -> tuple[str, ...]:
         """Return the marked roots that no valid certificate depends on any more."""
         now = self._wall_clock()

@@ -10,7 +10,7 @@ from meshd.errors import ConfigError
 from meshd.features.rollouts.releases.intent import Deployed
 from meshd.features.rollouts.releases.progress import Progress
 from meshd.features.rollouts.releases.record import ABORT_REASON
-from meshd.features.rollouts.releases.states import Held
+from meshd.features.rollouts.releases.states import Comparing, Confirming, Held
 from meshd.features.rollouts.releases.steps import accept_unjudged
 from meshd.protocol.messages.rollouts import (
     ABORT,
@@ -19,6 +19,7 @@ from meshd.protocol.messages.rollouts import (
     DEPLOY,
     FAILED,
     PROMOTE,
+    PROMOTED,
     START,
     UNJUDGED,
     RolloutRequest,
@@ -60,16 +61,26 @@ def apply_request(
     if request.action == START:
         return _start(progress, request, ready, now)
     if request.action == PROMOTE:
-        version = _version_to_promote(progress, ready) if request.version is None else request.version
-        _check_ready(version, ready)
-        for other in sorted(progress.new_versions(ready) - {version}):
-            progress = progress.without_traffic(other, f"{operator} has promoted {version_name(version)}")
-        return progress.promote(version, operator, now)
+        return _promote(progress, request, operator, ready, now)
     return _retry(progress, request, ready, now)
 
 
 def _no_release(request: RolloutRequest) -> str:
     return "no release" if request.version is None else f"no release of {version_name(request.version)}"
+
+
+def _promote(
+    progress: Progress, request: RolloutRequest, operator: str, ready: Collection[str], now: float
+) -> Progress:
+    version = _version_to_promote(progress, ready) if request.version is None else request.version
+    _check_ready(version, ready)
+    others = progress.new_versions(ready) - {version}
+    if (progress.phase, progress.cause, progress.stable) == (PROMOTED, BY_OPERATOR, version) and not others:
+        # A second promotion would end the gradual replacement of the old instances.
+        return progress
+    for other in sorted(others):
+        progress = progress.without_traffic(other, f"{operator} has promoted {version_name(version)}")
+    return progress.promote(version, operator, now)
 
 
 def _abort(progress: Progress, request: RolloutRequest, operator: str, now: float) -> Progress:
@@ -110,6 +121,9 @@ def _deploy(progress: Progress, request: RolloutRequest, now: float) -> Progress
 
 def _retry(progress: Progress, request: RolloutRequest, ready: Collection[str], now: float) -> Progress:
     version = _version_to_retry(progress, request.version, ready)
+    if version == progress.candidate and isinstance(progress.state, Comparing | Confirming):
+        # A second start would discard the evidence against the version.
+        return progress
     if request.is_automatic and version in progress.aborted_versions:
         raise ConfigError(f"{version_name(version)} was aborted: allow it again with `meshd rollout retry`")
     if request.is_automatic and version in (*progress.failed_versions, *progress.held_versions):
@@ -137,8 +151,14 @@ def _version_to_promote(progress: Progress, ready: Collection[str]) -> str:
 def _version_to_retry(progress: Progress, version: str | None, ready: Collection[str]) -> str:
     if version is None:
         version = progress.canary if progress.phase == FAILED else None
+        aborted = next((each for each in reversed(progress.aborted_versions) if each in ready), None)
+        if version is not None and version not in ready and aborted is not None:
+            # No release would begin, so a second command would release the aborted version.
+            raise ConfigError(
+                f"{version_name(version)} and {version_name(aborted)} have failed: name one with --version"
+            )
         if version is None and progress.candidate is None:
-            version = next((each for each in reversed(progress.aborted_versions) if each in ready), None)
+            version = aborted
         if version is None:
             raise ConfigError(f"no release has failed, because {progress.summary}: name the version with --version")
     if progress.stable is None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import product
+
 import attrs
 import pytest
 
@@ -114,3 +116,25 @@ def test_a_deployment_records_a_valid_number_of_instances():
 @pytest.mark.parametrize(("version", "ready"), [("v2", "v1 v2"), (None, "v2")])
 def test_the_named_or_only_version_is_promoted(version, ready):
     assert command(STABLE, PROMOTE, version, ready).stable == "v2"
+
+
+@pytest.mark.slow
+def test_a_repeated_command_changes_nothing():
+    """In each state that up to two commands can reach, with any instances."""
+    versions = (None, "v1", "v2", "v3")
+    requests = [
+        RolloutRequest(each, "shop", version=one) for each in (START, PROMOTE, ABORT, RETRY) for one in versions
+    ]
+
+    def after(progress, request, ready, now):
+        try:
+            return apply_request(progress, request, "anna", ready=ready, now=now)
+        except ConfigError:
+            return progress
+
+    states = [STABLE, HELD, COMPARING, FAILED, STABLE.with_state(Unjudged()), ABORTED.begin("v3", 0)]
+    states += [after(state, request, versions[1:], 1) for state in states for request in requests]
+    for state in {repr(each): each for each in states}.values():
+        for request, ready in product(requests, (versions[1:], ("v1", "v2"), ("v1",), ("v2",))):
+            once = after(state, request, ready, NOW)
+            assert after(once, request, ready, NOW + 1) == once, (state.summary, state.inactive, request, ready)
