@@ -30,7 +30,12 @@ pytestmark = [
 
 GUIDE = "start/procfile-to-compose.md"
 PROJECTS = ("shop", "staging")
-ON_LAPTOP = {"web": "$MESH_WEB_URL", "api": "$API_URL", "db": "$DATABASE_URL", "redis": "$REDIS_URL"}
+ON_LAPTOP = {
+    "web": "$MESH_WEB_URL",
+    "api": "$MESH_API_URL",
+    "db": "postgres://shop@localhost:$MESH_DB_PORT/shop",
+    "redis": "redis://localhost:$MESH_REDIS_PORT",
+}
 IN_COMPOSE = {
     "web": "http://web:3000",
     "api": "http://api:8000",
@@ -126,7 +131,7 @@ def engine(tmp_path_factory):
 def test_the_laptop_allows_only_the_recorded_calls(engine):
     # The processes themselves make all other calls.
     script = LAPTOP + call_in_up("api", ["redis"]) + call_in_up("worker", ["redis"])
-    script += "meshd up -- sh -c 'python3 shop.py call db=postgres://shop@localhost:$MESH_DB_PORT/shop'\n"
+    script += f"meshd up -- sh -c 'python3 shop.py call db={ON_LAPTOP['db']}'\n"
     script += "meshd publish api web.localhost/other >&2\n"
     # Each of the five policies needs the report of its own sidecar.
     count = r"meshd propose policies | grep -cE 'api, worker|\[web\]|sa/(tests|istio)'"

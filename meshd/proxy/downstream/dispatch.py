@@ -291,8 +291,8 @@ async def _accept_on_chain(
         _record_tls_client(context, call_path(connection, matched))
     if matched.listener.partial and sniffed.server_name:
         matched = _with_server_name(context, config, matched, sniffed.server_name)
-    if sniffed is HTTP10 and _begins_with_reserved_header(connection):
-        sniffed = HTTP11
+    if sniffed is HTTP10:
+        sniffed = _http10_protocol(connection)
     found = _if_allowed(accepted, _select_chain(matched, connection.local.host, sniffed))
     if found is None:
         if not closed_without_data(connection):
@@ -570,13 +570,16 @@ async def find_denial(
     return None
 
 
-def _begins_with_reserved_header(connection: Connection) -> bool:
-    """Nginx forwards the headers of its own sidecar, in HTTP/1.0. As TCP, ``ForgeryCheck`` would refuse the request."""
+def _http10_protocol(connection: Connection) -> SniffResult:
+    """HTTP/1.0 with a reserved header counts as HTTP/1.1, because ``ForgeryCheck`` would refuse it as TCP.
+
+    nginx forwards the headers of its own sidecar in such requests.
+    """
     data = connection.receive_nowait()
     if not data:
-        return False
+        return HTTP10
     connection.unread(data)
-    return has_reserved_header(data)
+    return HTTP11 if has_reserved_header(data) else HTTP10
 
 
 def _chain_for_http10(listener: Listener, properties: ConnectionProperties, found: FilterChain) -> FilterChain:
