@@ -2,62 +2,56 @@
 
 from __future__ import annotations
 
-import inspect
 import re
 import types
 from collections.abc import Iterable, Mapping
 from enum import StrEnum
 from functools import cache
-from typing import Annotated, Any, Union, get_args, get_origin
+from pathlib import Path
+from typing import Any, Union, get_args, get_origin
 
 import attrs
 
 from meshd.config.extensions.registry import KINDS
+from meshd.config.kinds.descriptions import class_within, describe_field, fields, paragraphs_of
 from meshd.config.kinds.fields import Base64, Duration, Int32, Int64, IntOrString, Map, Natural, UInt32, UInt64
 from meshd.config.kinds.mesh.config import MeshConfig, MeshNetworks
 from meshd.config.kinds.registry import FOREIGN_KINDS, GATEWAY_API, Kind
-from meshd.control.kubernetes.definitions.schema import fields
 from meshd.durations import format_duration
+from meshd.grouping import grouped
+
+ROOT = Path(__file__).parents[2]
+EXAMPLES = Path(__file__).with_name("examples")
+"""A file for each page. Its first line is a comment with the path of the guide below docs."""
 
 HEAD = """# Kinds and fields
 
-`make docs-reference` generates this page and the page for each kind from the source; do not edit them.
+Each kind has a page with an example and all its fields.
+[`meshd schema`](cli/schema.md) gives your editor the same descriptions, and `kubectl explain` shows them in a cluster.
 
-meshd knows every field that Istio has.
-
-## Unsupported fields
-
-meshd does not support these fields, or supports them only in part:
-
-"""
-
-EXPLANATION = """
-Fields that are not in this table work as in Istio. The exception is settings for Istio's own components or for Kubernetes: meshd ignores them.
-[Support](#support) explains the words in the last column.
-[Kinds](#kinds) also lists the kinds of resources that meshd does not support.
-
-## Support
-
-If meshd does not fully support all fields of a table, the table has the column *support*:
-
-| support | meaning |
-|---|---|
-| **supported** | The field has the effect that Istio's documentation describes. |
-| **in part** | The field is partly supported. A warning describes the missing part. |
-| **warned** | meshd checks the field, but it has no effect yet. If you set it to a non-default value, you get a warning (MD0002). |
-| **refused** | meshd does not support this field. Ignoring it would allow too many requests, so meshd rejects the resource. |
-| **noted** | The field only concerns Istio's own components or Kubernetes. You get an info (MD0005). |
-
-All fields inside a *warned* field are *warned*, too.
 An unknown field is an error, and the message suggests similar names.
-
-Types are Istio's. `int32` and similar types have the range of their name, a duration has Go's format (`2s`, `1h30m`, `100ms`), and `bytes` is base64.
+`int32` and similar types have the range of their name, a duration has Go's format (`2s`, `1h30m`, `100ms`), and `bytes` is base64.
 You can write an integer with a decimal point (`1.0`) but not in quotes. `null` means the same as a missing field.
-If a field has no default in its table, Istio's documentation describes the meaning of the missing field.
 
 ## Kinds
 
 """
+
+UNSUPPORTED_HEAD = """
+## Unsupported fields
+
+meshd knows every field that Istio has. Those that are not in this table work as in Istio, with [these differences](differences-from-istio.md).
+Settings for Istio's own components or for Kubernetes are ignored, with an info (MD0005).
+
+| support | meaning |
+|---|---|
+| in part | A warning describes the missing part. |
+| ignored | The field and all fields inside it have no effect. A value other than the default gets a warning (MD0002). |
+| rejected | meshd rejects the resource, because ignoring the field would allow too many requests. |
+
+"""
+_COLUMNS = ("field", "type", "default", "description")
+_WORDS = {"refused": "rejected", "warned": "ignored", "in part": "in part"}
 
 MESH_HEAD = """
 ## Settings of the mesh
@@ -66,11 +60,6 @@ MESH_HEAD = """
 Istio keeps these settings as text in the ConfigMap `istio` of the root namespace, with the keys `mesh` and `meshNetworks`.
 `--mesh-config` and `--mesh-networks` read them from files. An empty file is an error: write `{}` for the defaults.
 Kubernetes does not check this text. So meshd reads it as Istio does, and also accepts original field names (`trust_domain`) and numbers in quotes.
-"""
-
-KIND_HEAD = """# Fields of {}
-
-Fields are [supported](../fields.md#support) unless their table says otherwise.
 """
 
 
@@ -110,16 +99,6 @@ def classes(roots: Iterable[tuple[type[Any], bool]]) -> dict[type[Any], bool]:
     return found
 
 
-def class_within(cls: Any) -> type[Any] | None:
-    """The class of a field, of a list's items, or of a mapping's values."""
-    if attrs.has(cls):
-        found: type[Any] = cls
-        return found
-    if get_origin(cls) is Annotated:
-        return None
-    return next((inner for each in get_args(cls) if (inner := class_within(each)) is not None), None)
-
-
 def type_text(cls: Any) -> str:
     """A type as in Istio's documentation."""
     origin = get_origin(cls)
@@ -148,7 +127,7 @@ def type_text(cls: Any) -> str:
         return named[cls]
     if isinstance(cls, type) and issubclass(cls, StrEnum):
         return ", ".join(f"`{member}`" for member in cls)
-    return link(cls) if attrs.has(cls) else str(cls.__name__)
+    return link(cls) if cls in homes() else str(cls.__name__)
 
 
 def default_text(field: Any) -> str:
@@ -171,16 +150,24 @@ def default_text(field: Any) -> str:
 
 def link(cls: type[Any], folder: str = "") -> str:
     """A link to the section of a class, whose page is in ``folder``."""
-    return f"[{cls.__name__}]({folder}{homes()[cls]}.md#{cls.__name__.lower()})"
+    anchor = "fields" if is_whole_page(cls) else cls.__name__.lower()
+    return f"[{cls.__name__}]({folder}{homes()[cls]}.md#{anchor})"
+
+
+def is_whole_page(cls: type[Any]) -> bool:
+    """Whether a class is that of a kind with a page of its own."""
+    return cls in dict((*roots(), *MESH_ROOTS)) and title(cls) != "Mixer"
 
 
 @cache
 def homes() -> dict[type[Any], str]:
-    """The page of each class: that of the first kind that contains it."""
+    """The page of each class: that of the first kind in which it has an effect."""
     found: dict[type[Any], str] = {}
     for root in (*roots(), *MESH_ROOTS):
-        for each in classes([root]):
-            found.setdefault(each, page_name(root[0]))
+        found[root[0]] = page_name(root[0])
+        for each, has_effect in classes([root]).items():
+            if has_effect:
+                found.setdefault(each, page_name(root[0]))
     return found
 
 
@@ -200,30 +187,45 @@ def page_name(resource: type[Any]) -> str:
     return "-".join(re.findall(r"\w+", title(resource).lower()))
 
 
-def section(resource: type[Any], *, has_effect: bool) -> str:
+def kind_head(resource: type[Any], name: str) -> str:
+    """The purpose of a kind, a link to its guide, and an example."""
+    comment, _, example = (EXAMPLES / f"{name}.yaml").read_text(encoding="utf-8").partition("\n")
+    guide = comment.removeprefix("# ")
+    guide_title = (ROOT / "docs" / guide.partition("#")[0]).read_text(encoding="utf-8").partition("\n")[0]
+    about = _prose(resource) if title(resource) != "Mixer" else "The kinds of Istio 1.4's Mixer."
+    link_to_guide = f"Guide: [{guide_title.removeprefix('# ')}](../../{guide})."
+    return f"# {title(resource)}\n\n{about}\n\n{link_to_guide}\n\n```yaml part\n{example}```\n"
+
+
+def _prose(resource: type[Any]) -> str:
+    return "\n\n".join(paragraphs_of(resource))
+
+
+def section(resource: type[Any]) -> str:
     """One class: its purpose, and its fields."""
-    about = inspect.cleandoc(resource.__doc__ or "").replace("``", "`")
+    text = "\n## Fields\n" if is_whole_page(resource) else f"\n## {resource.__name__}\n\n{_prose(resource)}\n"
+    known = dict(fields(resource))
     rows = [
-        (name, type_text(field.type), default_text(field), status_of(resource, name, has_effect=has_effect))
-        for name, field in fields(resource)
+        (f"`{name}`", type_text(field.type), default_text(field), describe_field(resource, name).replace("|", "\\|"))
+        for name, field in known.items()
+        if is_supported(resource, name)
     ]
-    rows += [
-        (name, "", "", status_of(resource, name, has_effect=has_effect)) for name in field_names(resource)[len(rows) :]
-    ]
-    text = f"\n## {resource.__name__}\n\n{about}\n"
-    if not rows:
-        return text
-    return f"{text}\n{fields_table(rows)}"
+    unsupported = (name for name in field_names(resource) if not is_supported(resource, name))
+    by_description = grouped((describe_field(resource, name), f"`{name}`") for name in unsupported)
+    rows += [(", ".join(names), "", "", description) for description, names in by_description.items()]
+    return f"{text}\n{fields_table(rows)}" if rows else text
+
+
+def is_supported(resource: type[Any], name: str) -> bool:
+    """Whether meshd supports a field, at least in part."""
+    return status_of(resource, name) in {"supported", "in part"}
 
 
 def fields_table(rows: list[tuple[str, str, str, str]]) -> str:
-    """The name, type, default and support of each field, without the columns that would say nothing."""
-    names, kinds, defaults, statuses = zip(*rows, strict=True)
-    columns = [("field", *(f"`{name}`" for name in names)), ("type", *kinds)]
-    if any(defaults):
-        columns.append(("default", *defaults))
-    if set(statuses) != {"supported"}:
-        columns.append(("support", *statuses))
+    """The name, type, default and description of each field. Without defaults, their column is left out."""
+    columns = [
+        (heading, *cells) for heading, cells in zip(_COLUMNS, zip(*rows, strict=True), strict=True) if any(cells)
+    ]
     heading, *lines = (f"| {' | '.join(cells)} |\n" for cells in zip(*columns, strict=True))
     return f"{heading}{'|---' * len(columns)}|\n{''.join(lines)}"
 
@@ -238,9 +240,9 @@ def unsupported_table(found: Mapping[type[Any], bool]) -> str:
     lines = []
     for resource in (each for each, has_effect in found.items() if has_effect):
         support = {name: status_of(resource, name) for name in field_names(resource)}
-        for status in ("refused", "warned", "in part"):
+        for status, word in _WORDS.items():
             names = ", ".join(f"`{name}`" for name in support if support[name] == status)
-            lines += [f"| {link(resource, 'fields/')} | {names} | {status} |\n"] if names else []
+            lines += [f"| {link(resource, 'fields/')} | {names} | {word} |\n"] if names else []
     return f"| resource or part | fields | support |\n|---|---|---|\n{''.join(lines)}"
 
 
@@ -258,7 +260,7 @@ def kinds_table() -> str:
     lines = []
     for kind, status in rows:
         versions = ", ".join(f"`{kind.group}/{each}`" if kind.group else f"`{each}`" for each in kind.versions)
-        name = link(kind.resource, "fields/") if kind in KINDS else kind.name
+        name = link(kind.resource, "fields/").replace("#fields", "") if kind in KINDS else kind.name
         lines.append(f"| {name} | {versions} | {status} |\n")
     return f"| kind | versions | |\n|---|---|---|\n{''.join(lines)}"
 
@@ -267,8 +269,8 @@ def _foreign(kind: Kind) -> str:
     if kind.effect:
         return kind.effect
     if kind.group.endswith("istio.io"):
-        return "warned: not supported yet (MD0003); if it could refuse requests, proxies refuse its traffic (MD0160)"
-    return f"{'warned: no effect yet (MD0003)' if kind.group == GATEWAY_API else 'noted'}; analyses read it"
+        return "not supported (MD0003); if it could refuse requests, proxies refuse its traffic (MD0160)"
+    return f"{'not supported (MD0003)' if kind.group == GATEWAY_API else 'no effect'}; `meshd analyze` reads it"
 
 
 def roots() -> tuple[tuple[type[Any], bool], ...]:
@@ -281,11 +283,11 @@ MESH_ROOTS = ((MeshConfig, True), (MeshNetworks, True))
 
 def pages() -> dict[str, str]:
     """The list of kinds, and a page for each one."""
-    of_documents = classes(roots())
-    found = of_documents | {each: effect for each, effect in classes(MESH_ROOTS).items() if each not in of_documents}
-    texts = {"fields.md": HEAD + unsupported_table(found) + EXPLANATION + kinds_table() + MESH_HEAD}
+    found = classes((*roots(), *MESH_ROOTS))
+    texts = {"fields.md": HEAD + kinds_table() + MESH_HEAD + UNSUPPORTED_HEAD + unsupported_table(found)}
     for resource, _ in (*roots(), *MESH_ROOTS):
         name = page_name(resource)
-        sections = "".join(section(each, has_effect=effect) for each, effect in found.items() if homes()[each] == name)
-        texts[f"fields/{name}.md"] = KIND_HEAD.format(title(resource)) + sections.replace(f"]({name}.md#", "](#")
+        own = [each for each, has_effect in found.items() if has_effect and homes()[each] == name]
+        sections = "".join(map(section, sorted(own, key=lambda each: not is_whole_page(each))))
+        texts[f"fields/{name}.md"] = kind_head(resource, name) + sections.replace(f"]({name}.md#", "](#")
     return texts

@@ -9,9 +9,10 @@ from typing import Any
 import pytest
 
 from meshd.config.extensions.registry import KINDS
+from meshd.config.kinds.descriptions import class_within, describe_field, fields
 from meshd.config.kinds.mesh.config import MeshConfig, MeshNetworks
 from tests.support.builders.corpus import expectations
-from tools.reference.fields import class_within, classes, fields, pages, roots, status_of, type_text
+from tools.reference.fields import MESH_ROOTS, classes, pages, roots, status_of, type_text
 
 ROOTS: dict[tuple[str, str], type[Any]] = {
     **{
@@ -202,6 +203,11 @@ def test_what_has_an_effect_is_told() -> None:
         for resource, effect in found.items()
         for name, _ in fields(resource)
     } >= {"supported", "warned"}
-    text = "".join(pages().values())
-    for resource in found:
-        assert f"## {resource.__name__}\n" in text
+
+
+def test_each_supported_field_is_described() -> None:
+    found = classes((*roots(), *MESH_ROOTS))
+    supported = [(each, name) for each, has_effect in found.items() if has_effect for name, _ in fields(each)]
+    descriptions = {f"{each.__name__}.{name}": describe_field(each, name) for each, name in supported}
+    assert [name for name, text in descriptions.items() if not text.endswith(".")] == []
+    assert [name for name, text in pages().items() if re.search(r"`[a-z]+_`", text)] == []

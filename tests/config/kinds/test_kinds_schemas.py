@@ -10,11 +10,11 @@ import yaml
 
 from meshd.config.extensions.registry import KINDS
 from meshd.config.kinds.conversion import Converter
+from meshd.config.kinds.descriptions import class_within, fields
 from meshd.config.kinds.problems import Level, Problem
 from meshd.config.kinds.registry import GATEWAY_API, MIXER, Kind
 from meshd.config.yaml.document import Path, format_path
 from tests.support.builders.corpus import corpus_cache, corpus_path
-from tools.reference.fields import class_within, fields
 
 pytestmark = pytest.mark.corpus
 

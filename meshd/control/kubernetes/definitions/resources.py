@@ -10,7 +10,7 @@ from meshd.config.kinds.aliases import KINDS_BY_SHORT_NAME, plural
 from meshd.config.kinds.gateway_api import routes
 from meshd.config.kinds.registry import FOREIGN_KINDS, GATEWAY_API, MESHD, MIXER, NETWORKING, SECURITY, TELEMETRY, Kind
 from meshd.config.validation.extensions import ENVOY_FILTER, TRAFFIC_EXTENSION, WASM_PLUGIN
-from meshd.control.kubernetes.definitions.schema import OPEN_OBJECT, Schema, schema_of, schema_of_shape
+from meshd.control.kubernetes.definitions.schema import OPEN_OBJECT, Schema, schema_of, schema_of_kind, schema_of_shape
 from meshd.control.kubernetes.injection.selection import object_at
 from meshd.control.sources.kubernetes.conversion import is_of_mesh
 
@@ -115,7 +115,7 @@ def spec_schema(kind: Kind) -> Schema:
     if kind.name == "UDPRoute":
         # meshd has no class for it, and it has the fields of TCPRoute.
         return schema_of(routes.TCPRoute, defaults=True) | {"description": "meshd does not forward UDP."}
-    return schema_of(kind.resource, defaults=kind.group == GATEWAY_API)
+    return schema_of_kind(kind.resource, defaults=kind.group == GATEWAY_API)
 
 
 def _version(kind: Kind) -> dict[str, Any]:

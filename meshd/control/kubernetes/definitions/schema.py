@@ -7,13 +7,13 @@ them. So each part keeps unknown fields, also a part that should be a list or a 
 
 from __future__ import annotations
 
-import inspect
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from enum import StrEnum
 from typing import Annotated, Any, Final, get_args, get_origin
 
 import attrs
 
+from meshd.config.kinds.descriptions import SUPPORT, describe_field, fields, paragraphs_of
 from meshd.config.kinds.fields import Duration, IntOrString, Map, Range
 from meshd.config.kinds.gateway_api import gateway, routes
 from meshd.config.kinds.gateway_api.references import DefaultScope, SessionPersistence
@@ -27,12 +27,6 @@ OPEN_OBJECT: Final[Schema] = {"type": "object", **ANY}
 MAX_EXACT_NUMBER: Final = 2**53
 """The API server stores the limits of numbers as floating-point numbers."""
 _TYPES: Final = {str: "string", int: "integer", float: "number", bool: "boolean"}
-_NOTES: Final = {
-    "UNSUPPORTED": "meshd does not support this field yet: it has no effect.",
-    "PARTLY": "meshd supports this field only in part.",
-    "REFUSED": "meshd does not support this field yet, and rejects a resource that sets it.",
-    "IRRELEVANT": "This field has no effect in a mesh.",
-}
 _ALL_PATHS: Final = {"path": {"type": "PathPrefix", "value": "/"}}
 DEFAULTS: Final[Mapping[tuple[type[Any], str], Any]] = {
     (gateway.Listener, "allowedRoutes"): {"namespaces": {"from": "Same"}},
@@ -48,14 +42,6 @@ DEFAULTS: Final[Mapping[tuple[type[Any], str], Any]] = {
 """The defaults of the Gateway API that are not the text or number in meshd's class. None: there is no default."""
 
 
-def fields(resource: type[Any]) -> Iterator[tuple[str, Any]]:
-    """The fields of a class by their names in JSON."""
-    attrs.resolve_types(resource)
-    for field in attrs.fields(resource):
-        if field.init and not field.metadata.get("derived"):
-            yield field.name.removesuffix("_"), field
-
-
 def schema_of(cls: Any, *, defaults: bool = False) -> Schema:
     """The schema of a type.
 
@@ -63,10 +49,7 @@ def schema_of(cls: Any, *, defaults: bool = False) -> Schema:
     """
     origin, arguments = get_origin(cls), [each for each in get_args(cls) if each is not type(None)]
     if origin is tuple:
-        items = schema_of(arguments[0], defaults=defaults)
-        # `kubectl explain` lists a field with its own description only.
-        description = {"description": items.pop("description")} if "description" in items else {}
-        return {**description, "type": "array", "items": items, **ANY}
+        return {"type": "array", "items": schema_of(arguments[0], defaults=defaults), **ANY}
     if origin is Map:
         # The removal of a null would turn an invalid selector into a valid one that selects more.
         return OPEN_OBJECT | {"additionalProperties": schema_of(arguments[1], defaults=defaults) | {"nullable": True}}
@@ -96,22 +79,30 @@ def _leaf_schema(cls: Any) -> Schema:
 
 
 def _class_schema(cls: type[Any], *, defaults: bool) -> Schema:
-    schema: Schema = {
-        "description": " ".join(inspect.cleandoc(cls.__doc__ or "").replace("``", "`").split()),
-        **OPEN_OBJECT,
-    }
+    schema = dict(OPEN_OBJECT)
     # The fields of SessionPersistence differ between the releases of the Gateway API.
     if cls is SessionPersistence:
         return schema
     properties = {name: _field_schema(cls, name, field, defaults=defaults) for name, field in fields(cls)}
+    for name in sorted({name for group in SUPPORT for name in getattr(cls, group, ())} - properties.keys()):
+        properties[name] = ANY | {"nullable": True}
+    properties = {name: _described(each, describe_field(cls, name)) for name, each in properties.items()}
     properties |= {old: dict(properties[name]) for old, name in getattr(cls, "OLD_NAMES", {}).items()}
     properties |= {name: ANY | {"nullable": True} for name in sorted(getattr(cls, "BOOKKEEPING", ()))}
-    for group, note in _NOTES.items():
-        for name in sorted(getattr(cls, group, ())):
-            known = properties.get(name, ANY | {"nullable": True})
-            properties[name] = known | {"description": f"{known.get('description', '')} {note}".strip()}
     required = [name for name, field in fields(cls) if field.default is attrs.NOTHING]
     return schema | ({"properties": properties} if properties else {}) | ({"required": required} if required else {})
+
+
+def _described(schema: Schema, description: str) -> Schema:
+    """The description of a type, such as the format of a duration, follows that of the field."""
+    rest = dict(schema)
+    text = f"{description} {rest.pop('description', '')}".strip()
+    return {"description": text, **rest} if text else rest
+
+
+def schema_of_kind(cls: type[Any], *, defaults: bool) -> Schema:
+    """The schema of a kind's class, with its purpose."""
+    return _described(schema_of(cls, defaults=defaults), " ".join(paragraphs_of(cls)))
 
 
 def _field_schema(cls: type[Any], name: str, field: Any, *, defaults: bool) -> Schema:
