@@ -41,38 +41,33 @@ class Action(StrEnum):
 
 @attrs.frozen
 class AccessList:
-    """Rejects callers that are in a list (``DENY``), or callers that are in no list of the workload (``ALLOW``).
+    """Blocks or admits callers by a list of addresses, identities or API keys.
 
-    ``by`` names the attribute that the list contains: ``remote.ip`` (the client's address, behind trusted proxies),
-    ``source.ip`` (the address of the connection), ``source.principal`` or ``request.headers[name]``. Addresses are
-    entries such as ``192.0.2.7`` and ``192.0.2.0/24``. Other values are compared as in an AuthorizationPolicy, with
-    ``*`` at one end.
+    The list is the union of ``entries``, ``file``, ``url`` and ``secret``. If loading fails, the proxies keep the last
+    list.
 
-    The list is the union of ``entries``, ``file`` and ``url``. ``file`` is a file in the directory that the proxies
-    got with ``--lists``. The proxies fetch ``url`` at every ``refresh``. If loading fails, the proxies keep the last
-    list that they loaded. Until a list was loaded for the first time, ``failOpen`` decides whether callers are
-    allowed. Without ``failOpen``, a list with ``DENY`` allows all callers until then, and a list with ``ALLOW``
-    allows none.
-
-    ``secret`` names a Secret of this namespace, whose key ``entries`` has further entries. With it, ``failOpen`` is
-    false by default.
-
-    ``from``, ``to`` and ``when`` are those of an AuthorizationPolicy's rule. The list applies only to requests that
-    match them, in any spelling of their host and path. ``ALLOW`` lists are alternatives only if these fields and
-    ``by`` are equal.
-
-    It applies to the workloads of its namespace that ``selector`` selects. In the root namespace it applies to
-    workloads of all namespaces.
+    ``from``, ``to`` and ``when`` limit it to some requests. Several ``ALLOW`` lists are alternatives only if these
+    fields and ``by`` are equal.
     """
 
     action: Action = Action.DENY
+    """``DENY`` rejects the callers in the list. ``ALLOW`` rejects those that are not in it."""
     by: str = "remote.ip"
+    """What the list contains: ``remote.ip`` (the client's address, behind trusted proxies), ``source.ip`` (the address
+    of the connection), ``source.principal`` or ``request.headers[NAME]``."""
     entries: tuple[str, ...] = ()
+    """Addresses such as ``192.0.2.7`` and ``192.0.2.0/24``, or other values, which can have ``*`` at one end."""
     file: str = ""
+    """A file with further entries, in the directory that the proxies got with ``--lists``."""
     url: str = ""
+    """A URL from which the proxies fetch further entries."""
     refresh: Duration = Duration(60.0)
+    """The time between two fetches of ``url``."""
     failOpen: bool | None = None
+    """Whether callers pass until the list has loaded for the first time. By default, they pass only a ``DENY`` list
+    without a ``secret``."""
     secret: str = ""
+    """A Secret of this namespace, whose key ``entries`` has further entries."""
     from_: tuple[From, ...] = ()
     to: tuple[To, ...] = ()
     when: tuple[Condition, ...] = ()

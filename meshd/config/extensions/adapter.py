@@ -31,29 +31,25 @@ from meshd.protocol.snapshot import filters
 
 @attrs.frozen
 class Adapter:
-    """Calls a Python function or class, on the machine of the proxy, for each request of a workload.
+    """Runs your own Python code in the proxy, for each request of a workload.
 
-    ``file`` is a file in the directory that the proxy got with ``--adapters``. ``name`` is the function or class in
-    this file, and it gets ``settings``. It must decide within ``timeout``. If it fails, the proxy answers the request
-    with 500, or forwards it if ``failOpen`` is set.
-
-    Set ``threaded`` if the code blocks or needs asyncio. It then runs in a child process: plain functions in a pool of
-    ``maxThreads`` threads (default 8), and ``async`` functions in an asyncio event loop.
-
-    ``from``, ``to`` and ``when`` are those of an AuthorizationPolicy's rule. The code gets only requests that match
-    them, in any spelling of their host and path.
-
-    It applies to the workloads of its namespace that ``selector`` selects. In the root namespace it applies to
-    workloads of all namespaces.
+    ``from``, ``to`` and ``when`` limit it to some requests.
     """
 
     file: str = ""
+    """A Python file in the directory that the proxy got with ``--adapters``."""
     name: str = "adapter"
+    """The function or class in this file."""
     settings: Map[str, IntOrString] = Map()
+    """Values that the code gets."""
     timeout: Duration = Duration(0.1)
+    """The time in which the code must decide."""
     failOpen: bool = False
+    """Whether a request is forwarded if the code fails. Otherwise it gets 500."""
     threaded: bool = False
+    """Runs the code in a child process. Set it if the code blocks or needs asyncio."""
     maxThreads: int | None = None
+    """With ``threaded``: the number of threads for plain functions, 8 by default."""
     from_: tuple[From, ...] = ()
     to: tuple[To, ...] = ()
     when: tuple[Condition, ...] = ()

@@ -20,32 +20,33 @@ MAX_KEYS: Final = 8
 
 @attrs.frozen
 class ApiKey:
-    """A request ``header`` whose value is ``prefix``, followed by the key ``credential`` of a Secret in this namespace.
-
-    It replaces the application's own header of this name.
-    """
+    """A request header with a key from a Secret. It replaces the application's own header of this name."""
 
     header: str
+    """The name of the header."""
     secret: str
+    """A Secret of this namespace, whose key ``credential`` has the value."""
     prefix: str = ""
+    """The text before the value, such as ``"Bearer "``."""
 
 
 @attrs.frozen
 class EgressPolicy:
-    """Only the workloads of ``serviceAccounts`` may call ``host``. Each is ``NAME`` or ``NAMESPACE/NAME``.
-
-    Their proxies add ``keys`` to HTTP requests for this host. A proxy sends them only over TLS, and only if it has
-    verified the server's certificate for the host. Otherwise it refuses the request. With ``keys``, a
-    ``meshd intercept`` may call the host only with ``allowIntercepts``, which gives the keys to the developer's machine.
+    """Limits who may call an external host, and adds an API key that the application never sees.
 
     It applies to the workloads of its namespace, and of those to which this namespace exports a ServiceEntry for the
     host. In the root namespace it applies to all workloads. With several policies for a host, one must name the caller.
     """
 
     host: str
+    """The external host, such as ``api.example.com``."""
     serviceAccounts: tuple[str, ...] = ()
+    """The workloads that may call it, each as ``NAME`` or ``NAMESPACE/NAME``."""
     keys: tuple[ApiKey, ...] = ()
+    """Headers for the requests to this host. A proxy sends them only over TLS with a verified certificate, and
+    otherwise refuses the request."""
     allowIntercepts: bool = False
+    """Whether ``meshd intercept`` may call a host with ``keys``. This gives the keys to the developer's machine."""
 
     def accounts(self, namespace: str) -> tuple[str, ...]:
         """The callers as ``NAMESPACE/NAME``, for a policy in this namespace."""

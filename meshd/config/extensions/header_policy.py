@@ -31,16 +31,24 @@ from meshd.protocol.snapshot.matches import RouteMatch
 
 @attrs.frozen
 class RequestMatch:
-    """A condition on requests: all fields must match, as in the ``match`` of a VirtualService."""
+    """A condition on requests. All fields that you set must match."""
 
     uri: StringMatch | None = None
+    """The path, without the query."""
     ignoreUriCase: bool = False
+    """Whether ``exact`` and ``prefix`` of ``uri`` ignore case."""
     method: StringMatch | None = None
+    """The HTTP method."""
     scheme: StringMatch | None = None
+    """``http`` or ``https``."""
     authority: StringMatch | None = None
+    """The Host header, with its port if the client sends one."""
     headers: Map[str, StringMatch] = Map()
+    """Conditions on headers, by their names in lower case."""
     withoutHeaders: Map[str, StringMatch] = Map()
+    """Conditions on headers that must not hold."""
     queryParams: Map[str, StringMatch] = Map()
+    """Conditions on query parameters, by their names."""
 
 
 class Algorithm(StrEnum):
@@ -52,64 +60,60 @@ class Algorithm(StrEnum):
 
 @attrs.frozen
 class Compression:
-    """Compresses responses for clients that support it.
-
-    Without ``algorithms``, the proxy uses zstd and gzip. If a client accepts both equally, the first one is used. A
-    proxy compresses with zstd only if its Python has it: version 3.14, or the package ``zstandard``.
-
-    ``contentTypes`` are content types such as ``application/wasm`` and ``text/*``. Without them, the proxy compresses
-    text, JSON, JavaScript and XML. Responses with fewer than ``minLength`` bytes are not compressed.
-    """
+    """Compresses responses for clients that support it. If several rules set it, the last one applies."""
 
     algorithms: tuple[Algorithm, ...] = ()
+    """By default zstd and gzip; if a client accepts both equally, the first is used. zstd needs Python 3.14 or the
+    package ``zstandard``."""
     contentTypes: tuple[str, ...] = ()
+    """Types such as ``application/wasm`` and ``text/*``. By default: text, JSON, JavaScript and XML."""
     minLength: UInt32 = 512
+    """Responses with fewer bytes are not compressed."""
 
 
 @attrs.frozen
 class ErrorPage:
-    """A page for browsers. It replaces the text of errors that the proxies of the mesh send themselves.
+    """A page that browsers get for the errors of the mesh's proxies. Errors of applications do not change.
 
-    Browsers are clients that accept ``text/html``. Other clients still get the text. The proxy sends ``html`` without
-    a change. Error responses of applications do not change.
+    Browsers are clients that accept ``text/html``. If several rules have a page for a status, the last one applies.
     """
 
     html: str
+    """The page, which is sent unchanged."""
     statuses: tuple[UInt32, ...] = (502, 503, 504)
+    """The status codes for which it is sent."""
 
 
 @attrs.frozen
 class HeaderRule:
-    """Changes for requests that match one of ``match``; without ``match``, for all requests.
+    """Changes some requests and their responses.
 
-    The headers change first, then path and host. With ``redirect`` the proxy responds with a redirect, and no later
-    rule, policy or route gets the request. New paths, hosts and header values may contain Envoy's command operators,
-    such as ``%REQ(x-tenant)%``. If several rules with ``compression`` match, the last one applies.
-    The same is true for rules with an ``errorPage`` for the same status.
+    The headers change first, then the path and host. New values can contain operators such as ``%REQ(x-tenant)%``.
     """
 
     match: tuple[RequestMatch, ...] = ()
+    """The rule applies if one of these matches. Without any, it applies to all requests."""
     headers: Headers | None = None
+    """Headers to set, add or remove in the request or response."""
     rewrite: HTTPRewrite | None = None
+    """A new path or host."""
     redirect: HTTPRedirect | None = None
+    """Responds with a redirect. No later rule, policy or route gets the request."""
     compression: Compression | None = None
     errorPage: ErrorPage | None = None
 
 
 @attrs.frozen
 class HeaderPolicy:
-    """Changes requests before all policies and routes, and responses after them.
+    """Changes headers and URLs, compresses responses, or replaces error pages, for all routes of a workload.
 
-    All rules that match apply, in their order. Each rule gets the request with the changes of the rules before it.
-    Policies and routes use the changed request.
-
-    It applies to the workloads of its namespace that ``selector`` selects. In the root namespace it applies to
-    workloads of all namespaces.
+    It changes a request before all policies and routes, and a response after them.
     """
 
     selector: WorkloadSelector | None = None
     targetRefs: tuple[PolicyTargetReference, ...] = ()
     rules: tuple[HeaderRule, ...] = ()
+    """All rules that match apply in this order. Each gets the request as the earlier ones have changed it."""
 
 
 # Validation.

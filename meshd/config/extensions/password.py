@@ -31,23 +31,21 @@ _HAS_CREDENTIALS: Final = filters.Condition(
 class Password:
     """Requires a user and a password (HTTP basic authentication). Other requests get 401.
 
-    Exactly one field has the entries, each ``USER:HASH`` from ``meshd password`` or ``htpasswd``: ``users``, the key
-    ``auth`` of the ``secret`` in this namespace, or a ``file`` in the directory that the proxies got with ``--lists``.
-    Browsers keep one password for each ``realm``. Without ``forwardHeader``, no application gets the credentials of
-    these users, at any path of the same hosts.
-
-    ``from``, ``to`` and ``when`` are those of an AuthorizationPolicy's rule. Only requests that match them need the
-    password, in any spelling of their host and path.
-
-    It applies to the workloads of its namespace that ``selector`` selects. In the root namespace it applies to
-    workloads of all namespaces, but these need a ``file``.
+    Set exactly one of ``users``, ``secret`` and ``file``. In the root namespace, workloads of other namespaces need a
+    ``file``. ``from``, ``to`` and ``when`` limit the password to some requests.
     """
 
     users: tuple[str, ...] = ()
+    """Entries ``USER:HASH``, from ``meshd password`` or ``htpasswd``."""
     secret: str = ""
+    """A Secret of this namespace, whose key ``auth`` has such entries."""
     file: str = ""
+    """A file with such entries, in the directory that the proxies got with ``--lists``. Its name ends in ``htpasswd``.
+    """
     realm: str = "restricted"
+    """The name under which browsers keep the password."""
     forwardHeader: bool = False
+    """Whether the application gets the credentials. Otherwise they are removed at every path of the same hosts."""
     from_: tuple[From, ...] = ()
     to: tuple[To, ...] = ()
     when: tuple[Condition, ...] = ()

@@ -34,39 +34,33 @@ class Period(StrEnum):
 
 @attrs.frozen
 class Quota:
-    """An amount for each consumer and period. All proxies of the mesh count together.
+    """Limits what each consumer may use in an hour, day, week or month. All proxies of the mesh count together.
 
-    ``by`` names attributes of requests, as in a RateLimit: each combination of their values is one consumer. Without
-    ``by``, all requests share the amount.
-
-    ``from``, ``to`` and ``when`` are those of an AuthorizationPolicy's rule: the quota applies only to requests that
-    match them.
-
-    A period begins at midnight in ``timeZone`` (by default UTC); a week begins on Monday.
-
-    A request uses ``cost`` of the amount. With ``costHeader``, it uses the number that the application sends in this
-    response header.
-
-    If the control plane does not answer, each proxy accepts requests up to the amount that was left, or the whole
-    amount for a consumer that it does not know, and reports them later. With ``failureModeDeny``, the proxies answer
-    such requests with 503.
-
-    The control plane counts, unless ``redis`` names a Redis server as ``HOST:PORT``.
-
-    With ``quotaHeaders``, every response contains the remaining amount, not only a rejection.
+    ``from``, ``to`` and ``when`` limit it to some requests.
     """
 
     amount: UInt32
+    """What a consumer may use in one period."""
     per: Period
+    """The period. A week begins on Monday."""
     selector: WorkloadSelector | None = None
     targetRefs: tuple[PolicyTargetReference, ...] = ()
     by: tuple[str, ...] = ()
+    """Attributes of requests, as in a RateLimit. Each combination of their values is one consumer. Without them, all
+    requests share the amount."""
     timeZone: str = ""
+    """The zone in which a period begins at midnight, such as ``Europe/Paris``: UTC by default."""
     cost: UInt32 = 1
+    """What one request uses."""
     costHeader: str = ""
+    """A response header in which the application states the cost instead."""
     failureModeDeny: bool = False
+    """Whether requests get 503 while the control plane does not respond. Otherwise each proxy admits what was left, or
+    the whole amount for an unknown consumer, and reports it later."""
     quotaHeaders: bool = False
+    """Whether every response states the remaining amount, not only a rejection."""
     redis: str = ""
+    """A Redis server that counts instead of the control plane, as ``HOST:PORT``."""
     from_: tuple[From, ...] = ()
     to: tuple[To, ...] = ()
     when: tuple[Condition, ...] = ()

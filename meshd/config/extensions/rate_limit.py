@@ -36,23 +36,18 @@ class Unit(StrEnum):
 
 @attrs.frozen
 class Limit:
-    """``requests`` per unit on average.
-
-    Up to ``burst`` requests may arrive at once; by default ``burst`` equals ``requests``.
-
-    ``by`` are attributes of requests, with the names of an AuthorizationPolicy's conditions: ``source.principal``,
-    ``source.namespace``, ``source.ip``, ``remote.ip``, ``request.host``, ``request.method``, ``request.path``,
-    ``request.headers[name]``, ``request.auth.principal`` and ``request.auth.claims[name]``. Each combination of their
-    values has its own limit. Without ``by``, all requests share one limit.
-
-    ``from``, ``to`` and ``when`` are those of an AuthorizationPolicy's rule: the limit applies only to requests that
-    match them.
-    """
+    """One rate. ``from``, ``to`` and ``when`` limit it to some requests."""
 
     requests: UInt32
+    """The average number of requests in one ``per``."""
     per: Unit
+    """The unit of time."""
     burst: UInt32 | None = None
+    """The number of requests that may arrive at once. By default it equals ``requests``."""
     by: tuple[str, ...] = ()
+    """Each combination of these attributes has its own limit: ``source.principal``, ``source.namespace``,
+    ``source.ip``, ``remote.ip``, ``request.host``, ``request.method``, ``request.path``, ``request.headers[NAME]``,
+    ``request.auth.principal`` or ``request.auth.claims[NAME]``. Without them, all requests share one."""
     from_: tuple[From, ...] = ()
     to: tuple[To, ...] = ()
     when: tuple[Condition, ...] = ()
@@ -60,23 +55,22 @@ class Limit:
 
 @attrs.frozen
 class Entry:
-    """One key of a descriptor with its value: the fixed ``value``, or the value of the attribute ``by``."""
+    """One key of a descriptor, with ``value`` or ``by``."""
 
     key: str
+    """The name that the service's configuration uses."""
     value: str = ""
+    """A fixed value."""
     by: str = ""
+    """The attribute of the request that has the value, as in a limit's ``by``."""
 
 
 @attrs.frozen
 class Descriptor:
-    """The data that a rate limit service gets about a request.
-
-    If a request lacks one of the values, the proxy omits this descriptor.
-
-    ``from``, ``to`` and ``when`` are as in ``Limit``.
-    """
+    """What the service learns about a request. ``from``, ``to`` and ``when`` limit it to some requests."""
 
     entries: tuple[Entry, ...]
+    """If a request lacks one of these values, the proxy omits the descriptor."""
     from_: tuple[From, ...] = ()
     to: tuple[To, ...] = ()
     when: tuple[Condition, ...] = ()
@@ -84,41 +78,40 @@ class Descriptor:
 
 @attrs.frozen
 class RateLimitService:
-    """A rate limit service in the mesh, with Envoy's ``envoy.service.ratelimit.v3`` over gRPC.
-
-    The proxy calls it for each request that has one of the ``descriptors``. If the service does not answer within
-    ``timeout``, the proxy forwards the request, or answers it with 500 if ``failureModeDeny`` is set.
-    """
+    """A service in the mesh that counts for all proxies, with Envoy's ``envoy.service.ratelimit.v3`` over gRPC."""
 
     host: str
+    """The service's host."""
     port: UInt32
+    """Its gRPC port."""
     domain: str
+    """The domain in the service's configuration."""
     descriptors: tuple[Descriptor, ...] = ()
+    """The proxy calls the service for each request that has one of them."""
     timeout: Duration = Duration(0.02)
+    """How long the proxy waits for the service."""
     failureModeDeny: bool = False
+    """Whether a request gets 500 if the service fails. Otherwise it is forwarded."""
 
 
 @attrs.frozen
 class RateLimit:
-    """Rejects requests with 429 if a workload gets too many. A request must be within every limit.
+    """Rejects requests with 429 if a workload gets too many.
 
-    It applies to the workloads of its namespace that ``selector`` selects. In the root namespace it applies to
-    workloads of all namespaces. Each proxy counts for itself. With ``shared``, all proxies of the mesh count the
-    ``limits`` together, in the control plane or in the ``redis`` at ``HOST:PORT``. A ``service`` always counts for
-    all proxies.
-
-    With ``rateLimitHeaders``, responses contain the remaining amount in ``x-ratelimit-limit``,
-    ``x-ratelimit-remaining`` and ``x-ratelimit-reset``. With the annotation ``istio.io/dry-run: "true"``, proxies
-    count requests but reject none.
+    With the annotation ``istio.io/dry-run: "true"``, proxies count requests but reject none.
     """
 
     selector: WorkloadSelector | None = None
     targetRefs: tuple[PolicyTargetReference, ...] = ()
     limits: tuple[Limit, ...] = ()
+    """A request must be within every limit that applies to it."""
     service: RateLimitService | None = None
     rateLimitHeaders: bool = False
+    """Whether responses have ``x-ratelimit-limit``, ``x-ratelimit-remaining`` and ``x-ratelimit-reset``."""
     shared: bool = False
+    """Whether all proxies count the ``limits`` together. Otherwise each counts for itself."""
     redis: str = ""
+    """With ``shared``: a Redis server that counts instead of the control plane, as ``HOST:PORT``."""
 
 
 # Validation.

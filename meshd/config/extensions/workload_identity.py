@@ -22,39 +22,38 @@ from meshd.protocol.messages.proxy import CONTROL_ACCOUNT, CONTROL_NAMESPACE, is
 
 @attrs.frozen
 class ProcessSelectors:
-    """Conditions on a process. All given fields must match; a field matches if one of its values does.
-
-    ``users``, ``uids``: the user of the process. ``groups``, ``gids``: its group, or one of its supplementary groups.
-    ``paths``: the program file, after resolving links. ``sha256``: the hash of this file, as ``sha256sum`` prints it.
-    ``systemdUnits``: the systemd unit of the process, such as ``payments.service``.
-    """
+    """Conditions on a process. All fields that you set must match, each with one of its values."""
 
     users: tuple[str, ...] = ()
+    """Names of the process's user."""
     uids: tuple[UInt32, ...] = ()
+    """Numbers of the process's user."""
     groups: tuple[str, ...] = ()
+    """Names of its group, or of one of its supplementary groups."""
     gids: tuple[UInt32, ...] = ()
+    """Numbers of these groups."""
     paths: tuple[str, ...] = ()
+    """Paths of the program file, after resolving links."""
     sha256: tuple[str, ...] = ()
+    """Hashes of this file, as ``sha256sum`` prints them."""
     systemdUnits: tuple[str, ...] = ()
+    """The process's systemd unit, such as ``payments.service``."""
 
 
 @attrs.frozen
 class WorkloadIdentity:
-    """Gives processes the identity of a service account of this namespace.
-
-    They get it from the node agent of their machine.
-
-    ``nodes`` are the machines, by the names with which their node agents have joined: ``web-1``, ``web-*``,
-    ``*.example.com``, or ``*`` for all machines. A process that matches several of these resources gets several
-    identities; ``hint`` helps it to distinguish them. The certificate contains the ``dnsNames`` beside the SPIFFE ID,
-    for clients that identify servers by hostname.
-    """
+    """Gives processes without a sidecar a SPIFFE certificate, which they get from their machine's node agent."""
 
     serviceAccount: str = ""
+    """The service account of this namespace whose identity they get. You must set it."""
     nodes: tuple[str, ...] = ()
+    """The machines, by the names with which their node agents have joined: ``web-1``, ``web-*``, ``*.example.com``, or
+    ``*`` for all. You must name one."""
     selectors: ProcessSelectors = ProcessSelectors()
     hint: str = ""
+    """A text by which a process with several identities can tell them apart."""
     dnsNames: tuple[str, ...] = ()
+    """Further names in the certificate, for clients that identify servers by hostname."""
 
 
 # Validation.

@@ -171,14 +171,17 @@ class Metadata:
 
 @attrs.frozen
 class StringMatch:
-    """Exactly one of the three fields. Without any (``{}``) it means "the value is present".
+    """A condition on a text.
 
-    ``regex`` is RE2 and must match the whole string.
+    Set one of the fields, or write ``{}`` for any value.
     """
 
     exact: str | None = None
+    """The whole text, with this case."""
     prefix: str | None = None
+    """The beginning of the text."""
     regex: str | None = None
+    """An RE2 expression that must match the whole text."""
     segments: bool = attrs.field(default=False, metadata={"derived": True})
     """For the ``prefix`` of a path: it matches whole segments only. Only the Gateway API can set this."""
 
@@ -190,40 +193,51 @@ class StringMatch:
 
 @attrs.frozen
 class PortSelector:
-    """``port: {number: N}``."""
+    """A port of the service."""
 
     number: UInt32 = 0
+    """The service's port, not that of its workloads."""
 
 
 @attrs.frozen
 class Percent:
-    """A percentage from 0.0 to 100.0."""
+    """A share, as in ``{value: 2.5}``."""
 
     value: float = 0.0
+    """A percentage from 0 to 100."""
 
 
 @attrs.frozen
 class WorkloadSelector:
-    """``istio.type.v1beta1``: workloads that have all of these labels."""
+    """Selects workloads by their labels. Without a selector or target, the resource applies to the whole namespace.
+
+    A resource in the root namespace (``istio-system``) applies to all namespaces.
+    """
 
     matchLabels: Labels = Map()
+    """The labels that a workload must all have, such as ``{app: reviews}``."""
 
 
 @attrs.frozen
 class LabelsSelector:
-    """``istio.networking.v1alpha3.WorkloadSelector``: the same with another field name."""
+    """Selects workloads of this namespace by their labels."""
 
     labels: Labels = Map()
+    """The labels that a workload must all have, such as ``{app: reviews}``."""
 
 
 @attrs.frozen
 class PolicyTargetReference:
-    """The object that a policy applies to, instead of a selector."""
+    """A resource of the same namespace to which the policy applies, instead of a selector."""
 
     kind: str
+    """``Gateway``, ``GatewayClass``, ``Service`` or ``ServiceEntry``."""
     name: str
+    """The name of the resource."""
     group: str = ""
+    """Its API group, such as ``gateway.networking.k8s.io``. A Service has none."""
     namespace: str = ""
+    """It must be empty."""
 
 
 def full_name(host: str) -> str:

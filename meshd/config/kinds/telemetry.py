@@ -23,51 +23,59 @@ class WorkloadMode(StrEnum):
 
 @attrs.frozen
 class ProviderRef:
-    """The name of one of MeshConfig's ``extensionProviders``."""
+    """A destination for telemetry."""
 
     name: str
+    """Its name in MeshConfig's ``extensionProviders``, or a built-in one such as ``envoy`` or ``prometheus``."""
 
 
 @attrs.frozen
 class ModeSelector:
-    """``Tracing.TracingSelector`` and ``AccessLogging.LogSelector``."""
+    """Limits the entry to the requests that a workload sends, or to those that it receives."""
 
     mode: WorkloadMode = WorkloadMode.CLIENT_AND_SERVER
+    """``CLIENT`` selects outbound requests, and ``SERVER`` inbound ones."""
 
 
 @attrs.frozen
 class Literal:
-    """A tag with a fixed value."""
+    """A fixed value."""
 
     value: str
+    """The text of the tag."""
 
 
 @attrs.frozen
 class Environment:
-    """A tag with the value of an environment variable of the proxy."""
+    """The value of an environment variable of the proxy."""
 
     name: str
+    """The name of the variable."""
     defaultValue: str = ""
+    """The value if the variable is not set."""
 
 
 @attrs.frozen
 class RequestHeader:
-    """A tag with the value of a request header."""
+    """The value of a request header."""
 
     name: str
+    """The name of the header."""
     defaultValue: str = ""
+    """The value if the request lacks the header."""
 
 
 @attrs.frozen
 class Formatter:
-    """A tag with the value of access log operators."""
+    """A value in the format of access logs."""
 
     value: str
+    """A text with operators, such as ``%PROTOCOL%``."""
 
 
 @attrs.frozen
 class CustomTag:
-    """Exactly one of these fields."""
+    """The source of a tag's value. Set one of the fields."""
 
     literal: Literal | None = None
     environment: Environment | None = None
@@ -77,16 +85,23 @@ class CustomTag:
 
 @attrs.frozen
 class Tracing:
-    """Settings for traces; absent values are inherited."""
+    """Settings for traces. A field that you omit is inherited from the namespace or mesh."""
 
     match: ModeSelector | None = None
     providers: tuple[ProviderRef, ...] = ()
+    """The collector that gets the spans. Only the first one is used."""
     randomSamplingPercentage: float | None = None
+    """The percentage of requests that start a trace, unless their headers decide: 1 by default."""
     disableSpanReporting: bool | None = None
+    """If true, the proxy sends no spans."""
     customTags: Map[str, CustomTag] = Map()
+    """Further tags of each span, by their names."""
     useRequestIdForTraceSampling: bool | None = None
+    """If false, every request is sampled unless its headers opt out."""
     enableIstioTags: bool | None = None
+    """If false, spans omit the tags that begin with ``istio.``."""
     disableContextPropagation: bool | None = None
+    """If true, the proxy adds no trace headers to the requests that it forwards."""
 
 
 class IstioMetric(StrEnum):
@@ -122,11 +137,14 @@ METRIC_NAMES = {
 
 @attrs.frozen
 class MetricSelector:
-    """One of Istio's metrics, or another metric by its name; without either, all metrics."""
+    """The metrics to change. Without ``metric`` and ``customMetric``, it selects all."""
 
     metric: IstioMetric | None = None
+    """One of the standard metrics. ``REQUEST_COUNT`` is ``istio_requests_total``."""
     customMetric: str | None = None
+    """A standard metric by its name in Prometheus. It cannot create a metric."""
     mode: WorkloadMode = WorkloadMode.CLIENT_AND_SERVER
+    """``CLIENT`` selects outbound traffic, and ``SERVER`` inbound traffic."""
 
 
 class TagOperation(StrEnum):
@@ -138,10 +156,12 @@ class TagOperation(StrEnum):
 
 @attrs.frozen
 class TagOverride:
-    """``value`` is a CEL expression, for UPSERT only."""
+    """A change of one label."""
 
     operation: TagOperation = TagOperation.UPSERT
+    """``UPSERT`` adds the label or replaces its value, and ``REMOVE`` drops it."""
     value: str = ""
+    """For ``UPSERT``: a CEL expression, such as ``request.host``."""
 
 
 @attrs.frozen
@@ -150,15 +170,19 @@ class MetricsOverrides:
 
     match: MetricSelector | None = None
     disabled: bool | None = None
+    """If true, the proxy does not report these metrics."""
     tagOverrides: Map[str, TagOverride] = Map()
+    """The labels to change, by their names."""
 
 
 @attrs.frozen
 class Metrics:
-    """Settings for metrics; without ``reportingInterval`` the interval is 5 s."""
+    """Settings for metrics."""
 
     providers: tuple[ProviderRef, ...] = ()
+    """The providers to which the entry applies. Without them, it applies to the default ones."""
     overrides: tuple[MetricsOverrides, ...] = ()
+    """Changes of metrics, which apply in this order."""
     reportingInterval: Duration | None = None
 
     IRRELEVANT: ClassVar[Map[str, str]] = Map(
@@ -168,27 +192,31 @@ class Metrics:
 
 @attrs.frozen
 class Filter:
-    """``AccessLogging.Filter``: a CEL expression; the proxy logs only requests for which it is true."""
+    """Limits the log to some requests."""
 
     expression: str = ""
+    """A CEL expression that must be true, such as ``response.code >= 500``."""
 
 
 @attrs.frozen
 class AccessLogging:
-    """Settings for access logs; without ``providers`` the default ones apply."""
+    """Settings for access logs."""
 
     match: ModeSelector | None = None
     providers: tuple[ProviderRef, ...] = ()
+    """The destinations and formats of the log. Without them, the default ones apply."""
     disabled: bool | None = None
+    """If true, these providers log nothing."""
     filter: Filter | None = None
 
 
 @attrs.frozen
 class Telemetry:
-    """Settings for workloads, a namespace or the whole mesh."""
+    """Configures the traces, metrics and access logs of workloads, a namespace or the whole mesh."""
 
     selector: WorkloadSelector | None = None
     targetRef: PolicyTargetReference | None = None
+    """The older form of ``targetRefs``, for one resource."""
     targetRefs: tuple[PolicyTargetReference, ...] = ()
     tracing: tuple[Tracing, ...] = ()
     metrics: tuple[Metrics, ...] = ()

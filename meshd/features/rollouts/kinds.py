@@ -30,34 +30,28 @@ MAX_CONFIRMATION: Final = 30.0
 class Rollout:
     """Releases each new version of a service in steps, and promotes it or rolls it back.
 
-    A version is a new image or configuration, or a new value of the label ``version``.
-
-    ``service`` is a service of the same namespace. By default, it is the name of the Rollout.
-
-    ``stable`` is the version that keeps the traffic when the Rollout is created. It is needed only if several versions
-    run at that time. Afterwards, the control plane remembers the stable version.
-
-    ``steps`` are the percentages of requests that the new version gets, each for at least ``stepDuration``. The first
-    step warms it up, so its latency counts only afterwards.
-
-    A new version is rolled back if its error rate is more than ``maxErrorIncrease`` percentage points above that of
-    the stable version, or if its latency is more than ``maxLatencyFactor`` times as high. A difference counts
-    only if it is too large for chance, so a small one needs many requests. A promotion states what it has excluded.
-
-    With ``manualStart``, a new version gets no requests until ``meshd rollout start``, so that testers can try it first.
-
-    During a release, gateways keep each browser with the version of its page by a cookie. With ``versionCookie`` set
-    to false, they split the requests of browsers like all others.
+    A version is a new image or configuration, or a new value of the label ``version``. A difference between versions
+    counts only if it is too large for chance, so a small one needs many requests.
     """
 
     service: str = ""
+    """A service of this namespace. By default, it has the name of the Rollout."""
     stable: str = ""
+    """The version that keeps the traffic at first. You need it only if several versions run when you create the
+    Rollout."""
     steps: tuple[UInt32, ...] = (10, 25, 50)
+    """The percentages of requests that the new version gets. The first step warms it up, so its latency counts only
+    afterwards."""
     stepDuration: Duration = Duration(60.0)
+    """The shortest time of a step."""
     maxErrorIncrease: float = 1.0
+    """The new version is rolled back if its error rate is higher by more than these percentage points."""
     maxLatencyFactor: float = 2.0
+    """The new version is rolled back if its latency is more than this many times as high."""
     manualStart: bool = False
+    """Whether a new version gets no requests until ``meshd rollout start``, so that testers can try it first."""
     versionCookie: bool = True
+    """Whether gateways keep each browser with the version of its page during a release, by a cookie."""
 
     @property
     def percentages(self) -> tuple[int, ...]:

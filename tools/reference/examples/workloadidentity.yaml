@@ -1,1 +1,8 @@
-# reference/fields.md
+# security/workload-api.md
+apiVersion: meshd.dev/v1
+kind: WorkloadIdentity
+metadata: {name: payments}
+spec:
+  serviceAccount: payments
+  nodes: [web-*]
+  selectors: {systemdUnits: [payments.service]}
