@@ -31,27 +31,32 @@ _OLD_RESOURCES = _old_names("monitoredResourceType", "monitoredResourceDimension
 
 @attrs.frozen
 class Metric:
-    """A value to report, and its dimensions; all are expressions."""
+    """The template ``metric``: a value that proxies report for each request."""
 
     IRRELEVANT: ClassVar[Map[str, str]] = _RESOURCES
     OLD_NAMES: ClassVar[Map[str, str]] = _OLD_RESOURCES
 
     value: IntOrString = ""
+    """An expression for the value, such as ``1`` or ``response.duration``."""
     dimensions: Map[str, IntOrString] = Map()
+    """The metric's labels, each with an expression, as in ``code: response.code``."""
     monitoredResourceType: str = '"UNSPECIFIED"'
     monitoredResourceDimensions: Any = None
 
 
 @attrs.frozen
 class LogEntry:
-    """A log entry; its values are expressions."""
+    """The template ``logentry``: a log entry that proxies write for each request."""
 
     IRRELEVANT: ClassVar[Map[str, str]] = _RESOURCES
     OLD_NAMES: ClassVar[Map[str, str]] = _OLD_RESOURCES
 
     severity: str = ""
+    """An expression for the severity, such as ``'"warning"'``."""
     timestamp: str = ""
+    """An expression for the entry's time, such as ``request.time``."""
     variables: Map[str, IntOrString] = Map()
+    """The entry's fields, each with an expression, as in ``status: response.code``."""
     monitoredResourceType: str = '"UNSPECIFIED"'
     monitoredResourceDimensions: Any = None
 
@@ -72,31 +77,38 @@ class LinearBuckets:
     OLD_NAMES: ClassVar[Map[str, str]] = _old_names("numFiniteBuckets")
 
     numFiniteBuckets: Int32 = 0
+    """The number of buckets above ``offset``."""
     width: float = 0.0
+    """The width of each bucket."""
     offset: float = 0.0
+    """The lowest bound."""
 
 
 @attrs.frozen
 class ExponentialBuckets:
-    """Buckets whose width grows by a constant factor."""
+    """Buckets whose bounds grow by a constant factor."""
 
     OLD_NAMES: ClassVar[Map[str, str]] = _old_names("numFiniteBuckets", "growthFactor")
 
     numFiniteBuckets: Int32 = 0
+    """The number of buckets above ``scale``."""
     growthFactor: float = 0.0
+    """The factor from one bound to the next, which must be above 1."""
     scale: float = 0.0
+    """The lowest bound."""
 
 
 @attrs.frozen
 class ExplicitBuckets:
-    """Buckets with explicit upper bounds."""
+    """Buckets whose bounds you list."""
 
     bounds: tuple[float, ...] = ()
+    """The upper bounds in ascending order, such as ``[0.1, 0.5, 1]``."""
 
 
 @attrs.frozen
 class Buckets:
-    """Exactly one of the three fields."""
+    """The buckets of a histogram, with at most 200 bounds. Set exactly one field."""
 
     OLD_NAMES: ClassVar[Map[str, str]] = _old_names("linearBuckets", "exponentialBuckets", "explicitBuckets")
 
@@ -107,22 +119,31 @@ class Buckets:
 
 @attrs.frozen
 class PrometheusMetric:
-    """The metric that an instance becomes."""
+    """A Prometheus metric for the values of one instance."""
 
     OLD_NAMES: ClassVar[Map[str, str]] = _old_names("instanceName", "labelNames")
 
     name: str = ""
+    """The metric's name after the prefix, such as ``orders_total``. The default is ``instanceName``, with ``_`` for
+    each dot."""
     namespace: str = ""
+    """The prefix of the metric's name. The default is ``istio``."""
     instanceName: str = ""
+    """The full name of the ``metric`` instance, such as ``orders.instance.istio-system``."""
     description: str = ""
+    """The metric's help text."""
     kind: MetricKind = MetricKind.UNSPECIFIED
+    """You must choose one: ``COUNTER`` adds up the values, ``GAUGE`` keeps the last one, and ``DISTRIBUTION`` is a
+    histogram."""
     buckets: Buckets | None = None
+    """The buckets of a ``DISTRIBUTION``. The default bounds range from 0.005 to 10."""
     labelNames: tuple[str, ...] = ()
+    """The instance's dimensions that become labels."""
 
 
 @attrs.frozen
 class Prometheus:
-    """Metrics for Prometheus."""
+    """The adapter ``prometheus``: adds ``metric`` instances to the metrics of each proxy."""
 
     IRRELEVANT: ClassVar[Map[str, str]] = Map(
         {"metricsExpirationPolicy": "a proxy keeps its counters, and it limits the number of series"}
@@ -130,6 +151,7 @@ class Prometheus:
     OLD_NAMES: ClassVar[Map[str, str]] = _old_names("metricsExpirationPolicy")
 
     metrics: tuple[PrometheusMetric, ...] = ()
+    """The metrics to create."""
     metricsExpirationPolicy: Any = None
 
 
@@ -138,7 +160,7 @@ _ONE_LOG = "the proxy writes these lines to its access log (--access-log)"
 
 @attrs.frozen
 class Stdio:
-    """Log lines of the proxy. Levels are names or numbers."""
+    """The adapter ``stdio``: writes ``logentry`` and ``metric`` instances to the proxy's access log."""
 
     IRRELEVANT: ClassVar[Map[str, str]] = Map(
         dict.fromkeys(
@@ -159,9 +181,14 @@ class Stdio:
     )
 
     severityLevels: Map[str, IntOrString] = Map()
+    """The level (``INFO``, ``WARNING`` or ``ERROR``) for each ``severity`` of log entries. Usual words such as ``warn``
+    and ``error`` need no entry."""
     metricLevel: IntOrString = "INFO"
+    """The level of the lines for ``metric`` instances."""
     outputAsJson: bool = True
+    """Whether each line is a JSON object instead of text."""
     outputLevel: IntOrString = "INFO"
+    """The lowest level to write: ``INFO``, ``WARNING`` or ``ERROR``, or their numbers 0 to 2."""
     logStream: Any = None
     outputPath: str = ""
     maxMegabytesBeforeRotation: Int32 = 0
@@ -171,47 +198,60 @@ class Stdio:
 
 @attrs.frozen
 class Fluentd:
-    """Records for a Fluentd."""
+    """The adapter ``fluentd``: sends ``logentry`` instances to a Fluentd server."""
 
     OLD_NAMES: ClassVar[Map[str, str]] = _old_names(
         "integerDuration", "instanceBufferSize", "maxBatchSizeBytes", "pushIntervalDuration", "pushTimeoutDuration"
     )
 
     address: str = "localhost:24224"
+    """The server's host and port."""
     integerDuration: bool = False
+    """Sends durations as whole milliseconds instead of text."""
     instanceBufferSize: Int64 = 0
+    """The maximum number of entries that wait to be sent; further ones are dropped. 0 means 1024."""
     maxBatchSizeBytes: Int64 = 0
+    """The maximum size of one batch in bytes. 0 means 8 MiB."""
     pushIntervalDuration: Duration = Duration(0.0)
+    """The time between two batches. ``0s`` means one second."""
     pushTimeoutDuration: Duration = Duration(0.0)
+    """The time after which a batch that the server has not accepted is dropped. ``0s`` means one minute."""
 
 
 @attrs.frozen
 class Template:
-    """The data that an adapter accepts: a descriptor that ``mixgen`` has created."""
+    """The kind ``template``: defines the data that an out-of-process adapter gets. Istio's ``mixgen`` generates it."""
 
     descriptor: str = attrs.field(default="", repr=False)
+    """The template's message definitions in base64, as ``mixgen`` writes them."""
 
 
 @attrs.frozen
 class AdapterInfo:
-    """An adapter that is a separate program: its templates, and the descriptor of its settings."""
+    """The kind ``adapter``: declares an adapter that runs as a gRPC server. Istio's ``mixgen`` generates it."""
 
     BOOKKEEPING: ClassVar[frozenset[str]] = frozenset({"description", "name"})
     OLD_NAMES: ClassVar[Map[str, str]] = _old_names("sessionBased")
 
     templates: tuple[str, ...] = ()
+    """The names of the ``template`` resources that the adapter accepts."""
     config: str = attrs.field(default="", repr=False)
+    """The definition of the adapter's ``params`` in base64, as ``mixgen`` writes it."""
     sessionBased: bool = False
+    """Keep this ``false`` (``mixgen adapter -s=false``). With ``true``, the adapter does not get its handler's
+    ``params``."""
 
 
 @attrs.frozen
 class AdapterTls:
-    """TLS to an adapter, and a token for its authentication."""
+    """Connects to an adapter over TLS, without a client certificate."""
 
     UNSUPPORTED: ClassVar[frozenset[str]] = frozenset({"oauth", "tokenPath", "authHeader", "customHeader"})
 
     caCertificates: str = ""
+    """The PEM file with the CAs that verify the adapter. The default is the system trust store."""
     serverName: str = ""
+    """The server name (SNI) that proxies send and verify. The default is the host in ``address``."""
     oauth: Any = None
     tokenPath: str = ""
     authHeader: Any = None
@@ -220,17 +260,24 @@ class AdapterTls:
 
 @attrs.frozen
 class AdapterMutual:
-    """Mutual TLS to an adapter, with files on the machine of the proxy."""
+    """Connects to an adapter over mutual TLS. ``{}`` uses the mesh's certificates.
+
+    Files are paths on the proxy's machine.
+    """
 
     privateKey: str = ""
+    """The PEM file with the key of ``clientCertificate``."""
     clientCertificate: str = ""
+    """The PEM file with the client certificate. The default is the proxy's mesh certificate."""
     caCertificates: str = ""
+    """With ``clientCertificate``, the PEM file with the CAs that verify the adapter."""
     serverName: str = ""
+    """The server name (SNI) that proxies send. The default is the host in ``address``."""
 
 
 @attrs.frozen
 class AdapterAuthentication:
-    """Exactly one of the two fields."""
+    """TLS for the connection to an adapter. Set one of the two fields."""
 
     tls: AdapterTls | None = None
     mutual: AdapterMutual | None = None
@@ -238,10 +285,12 @@ class AdapterAuthentication:
 
 @attrs.frozen
 class Connection:
-    """The address of an adapter: ``host:port``."""
+    """How proxies reach an out-of-process adapter."""
 
     address: str = ""
+    """The adapter's host and port, such as ``keyval:9070``. A short name means a service of the handler's namespace."""
     timeout: Duration = Duration(0.0)
+    """The time limit of a call, after which the request gets 503. ``0s`` means 5 s."""
     authentication: AdapterAuthentication | None = None
 
 
@@ -274,10 +323,13 @@ class Operation(StrEnum):
 
 @attrs.frozen
 class Status:
-    """A gRPC status. If the document sets none, ``code`` is 9, FAILED_PRECONDITION."""
+    """The error with which a request is denied."""
 
     code: int = 9
+    """The number of a gRPC status, which also selects the HTTP status. 7 (``PERMISSION_DENIED``) gives 403, and 9
+    (``FAILED_PRECONDITION``) gives 412."""
     message: str = ""
+    """The text for the response."""
 
 
 _CACHE_FIELDS: Map[str, str] = Map(
@@ -290,7 +342,7 @@ _CACHE_FIELDS: Map[str, str] = Map(
 
 @attrs.frozen
 class Denier:
-    """Denies every request that a rule sends to it."""
+    """The adapter ``denier``: denies each request that a rule sends to it."""
 
     IRRELEVANT: ClassVar[Map[str, str]] = _CACHE_FIELDS
 
@@ -299,72 +351,92 @@ class Denier:
 
 @attrs.frozen
 class ListChecker:
-    """Checks whether a value is in a list; with ``blacklist``, whether it is not."""
+    """The adapter ``listchecker``: allows or denies a request by looking up a ``listentry`` instance in a list."""
 
     IRRELEVANT: ClassVar[Map[str, str]] = _CACHE_FIELDS
 
     overrides: tuple[str, ...] = ()
+    """The list's fixed entries, in addition to those from ``providerUrl``."""
     entryType: EntryType = EntryType.STRINGS
+    """How to compare a value with the entries. ``IP_ADDRESSES`` also accepts CIDR ranges."""
     blacklist: bool = False
+    """With ``true``, the listed values are denied. Otherwise only they are allowed."""
     providerUrl: str = ""
+    """A URL from which each proxy fetches further entries."""
     refreshInterval: Duration = Duration(60.0)
+    """How often to fetch ``providerUrl``, at least ``1s``."""
     ttl: Duration = Duration(300.0)
+    """How long a fetched list stays valid if later fetches fail. After that, the rule's requests get 503."""
 
 
 @attrs.frozen
 class QuotaOverride:
-    """Another limit for instances with these dimensions."""
+    """A different limit for requests with certain dimensions."""
 
     dimensions: Map[str, str] = Map()
+    """The values that the instance's dimensions must have, as in ``{destination: ratings}``."""
     maxAmount: Int64 = 0
+    """The amount that these requests may use within ``validDuration``."""
     validDuration: Duration = Duration(0.0)
+    """The period of this limit, such as ``1s``. With ``0s``, it never resets."""
 
 
 @attrs.frozen
 class QuotaLimit:
-    """The limit of an instance within a time; without a time, the limit never resets."""
+    """The limit for one ``quota`` instance."""
 
     name: str
+    """The instance's name, such as ``requestcount.instance.istio-system``."""
     maxAmount: Int64 = 0
+    """The amount that each combination of dimensions may use within ``validDuration``. Further requests get 429."""
     validDuration: Duration = Duration(0.0)
+    """The period of the limit, such as ``1s``. With ``0s``, it never resets."""
     overrides: tuple[QuotaOverride, ...] = ()
+    """Different limits for certain dimensions. The first one that matches applies."""
 
 
 @attrs.frozen
 class MemQuota:
-    """A quota that is counted in memory."""
+    """The adapter ``memquota``: limits requests, with a separate count in each sidecar and worker."""
 
     IRRELEVANT: ClassVar[Map[str, str]] = _CACHE_FIELDS
 
     quotas: tuple[QuotaLimit, ...] = ()
+    """The limit for each ``quota`` instance."""
 
 
 @attrs.frozen
 class RedisQuotaOverride:
-    """Another limit for instances with these dimensions."""
+    """A different limit for requests with certain dimensions."""
 
     dimensions: Map[str, str] = Map()
+    """The values that the instance's dimensions must have, as in ``{destination: ratings}``."""
     maxAmount: Int64 = 0
+    """The amount that these requests may use within the quota's ``validDuration``."""
 
 
 @attrs.frozen
 class RedisQuotaLimit:
-    """The limit of an instance within a time.
-
-    ``bucketDuration`` is the resolution of a rolling window; a fixed window has none.
-    """
+    """The limit for one ``quota`` instance."""
 
     name: str = ""
+    """The instance's name, such as ``requestcount.instance.istio-system``."""
     maxAmount: Int64 = 0
+    """The amount that each combination of dimensions may use within ``validDuration``. Further requests get 429."""
     validDuration: Duration = Duration(0.0)
+    """The period of the limit, such as ``1m``, which you must set."""
     bucketDuration: Duration = Duration(0.0)
+    """The step by which a ``ROLLING_WINDOW`` moves. It must be above ``0s``, and shorter than ``validDuration``."""
     rateLimitAlgorithm: RateLimitAlgorithm = RateLimitAlgorithm.FIXED_WINDOW
+    """``FIXED_WINDOW`` resets the count ``validDuration`` after the first request. ``ROLLING_WINDOW`` frees the used
+    amount step by step."""
     overrides: tuple[RedisQuotaOverride, ...] = ()
+    """Different limits for certain dimensions. The first one that matches applies."""
 
 
 @attrs.frozen
 class RedisQuota:
-    """A quota that is counted in Redis, for all proxies together."""
+    """The adapter ``redisquota``: limits requests, with one count in Redis for all sidecars."""
 
     IRRELEVANT: ClassVar[Map[str, str]] = Map(
         {
@@ -373,118 +445,160 @@ class RedisQuota:
     )
 
     quotas: tuple[RedisQuotaLimit, ...] = ()
+    """The limit for each ``quota`` instance."""
     redisServerUrl: str = ""
+    """The Redis server, as ``HOST:PORT`` or ``redis://HOST:PORT/DATABASE``, or with ``rediss://`` for TLS."""
 
 
 @attrs.frozen
 class CheckNothing:
-    """An instance for a denier; it has no values."""
+    """The template ``checknothing``: an instance without data, for a ``denier``."""
 
 
 @attrs.frozen
 class ListEntry:
-    """The value to check against a list; an expression."""
+    """The template ``listentry``: the value that a ``listchecker`` looks up."""
 
     value: str = ""
+    """An expression for the value, such as ``source.labels["version"]``."""
 
 
 @attrs.frozen
 class QuotaInstance:
-    """An instance for a quota: each combination of the dimensions has its own count. Expressions by name."""
+    """The template ``quota``: defines which requests share a count."""
 
     dimensions: Map[str, str] = Map()
+    """Names with an expression each, as in ``user: request.headers["x-user"] | "none"``. Each combination of their
+    values has its own count."""
 
 
 @attrs.frozen
 class Handler:
-    """An adapter with its settings; ``adapter`` names an adapter that is a separate program."""
+    """The kind ``handler``: an adapter with its settings.
+
+    Each built-in adapter is also a kind of its own, whose ``spec`` has the fields of ``params``.
+    """
 
     compiledAdapter: str = ""
+    """A built-in adapter: ``denier``, ``listchecker``, ``memquota``, ``redisquota``, ``prometheus``, ``stdio`` or
+    ``fluentd``."""
     params: Any = None
+    """The adapter's settings."""
     adapter: str = ""
+    """Instead of ``compiledAdapter``: the name of an ``adapter`` resource, for an out-of-process adapter."""
     connection: Connection = Connection()
 
 
 @attrs.frozen
 class Instance:
-    """The data that an adapter gets."""
+    """The kind ``instance``: the data about a request that an adapter gets.
+
+    Each built-in template is also a kind of its own, whose ``spec`` has the fields of ``params``.
+    """
 
     REFUSED: ClassVar[tuple[str, ...]] = ("attributeBindings",)
 
     compiledTemplate: str = ""
+    """A built-in template: ``checknothing``, ``listentry``, ``quota``, ``metric`` or ``logentry``."""
     params: Any = None
+    """The template's fields, with an expression for each value."""
     template: str = ""
+    """Instead of ``compiledTemplate``: the name of a ``template`` resource, for an out-of-process adapter."""
     attributeBindings: Any = None
 
 
 @attrs.frozen
 class Action:
-    """A handler, and the instances that it gets."""
+    """Sends instances to a handler."""
 
     handler: str = ""
+    """The handler, as ``NAME`` or ``NAME.NAMESPACE``."""
     instances: tuple[str, ...] = ()
+    """The instances that it gets, as ``NAME`` or ``NAME.NAMESPACE``."""
     name: str = ""
+    """A name by which header operations read an out-of-process adapter's result, as ``NAME.output.FIELD``."""
 
 
 @attrs.frozen
 class HeaderOperation:
-    """``values`` are expressions."""
+    """Changes one header."""
 
     name: str
+    """The header's name."""
     values: tuple[str, ...] = ()
+    """Expressions for the header's values, such as ``source.namespace`` or ``'"fixed text"'``."""
     operation: Operation = Operation.REPLACE
+    """``REPLACE`` sets the header to ``values``, ``APPEND`` adds them to its existing values, and ``REMOVE`` deletes
+    it."""
 
 
 @attrs.frozen
 class Rule:
-    """The actions for requests for which the expression ``match`` is true; without ``match``, for all requests."""
+    """The kind ``rule``: checks, limits or reports requests to the workloads of its namespace.
+
+    A rule in the root namespace applies to the whole mesh.
+    """
 
     REFUSED: ClassVar[tuple[str, ...]] = ("sampling",)
 
     match: str = ""
+    """An expression that selects the requests, such as ``request.path.startsWith("/admin")``. Without it, the rule
+    applies to all."""
     sampling: Any = None
     actions: tuple[Action, ...] = ()
+    """The handlers to call for these requests, each with its instances."""
     requestHeaderOperations: tuple[HeaderOperation, ...] = ()
+    """Changes the headers of the requests that the actions allow."""
     responseHeaderOperations: tuple[HeaderOperation, ...] = ()
+    """Changes the headers of their responses."""
 
 
 @attrs.frozen
 class Matching:
-    """The condition on one attribute; exactly one of the three fields."""
+    """A condition on one attribute. Set exactly one field."""
 
     exact: str | None = None
+    """The attribute must have this value."""
     prefix: str | None = None
+    """The attribute must start with this text."""
     regex: str | None = None
+    """This RE2 expression must match a part of the attribute."""
 
 
 @attrs.frozen
 class Clause:
-    """A condition that holds if all attributes match."""
+    """A condition on requests."""
 
     clause: Map[str, Matching] = Map()
+    """Attributes that must all match, as in ``request.path: {prefix: /api}``."""
 
 
 @attrs.frozen
 class Charge:
-    """The amount of a quota that a request uses."""
+    """The amount of one quota that a request uses."""
 
     quota: str
+    """The name of the ``quota`` instance."""
     charge: Int64 = 1
+    """The amount that each request uses."""
 
 
 @attrs.frozen
 class QuotaRule:
-    """Quotas for requests that match one of the clauses; without clauses, for all requests."""
+    """The quotas that certain requests use."""
 
     match: tuple[Clause, ...] = ()
+    """The rule applies if any of these conditions matches. Without conditions, it applies to all requests."""
     quotas: tuple[Charge, ...] = ()
+    """The quotas that these requests use, with their amounts."""
 
 
 @attrs.frozen
 class QuotaSpec:
-    """How much quota requests use."""
+    """Says how much of which quota a request uses. A QuotaSpecBinding applies it to services."""
 
     rules: tuple[QuotaRule, ...] = ()
+    """The requests that use quotas, and their amounts."""
 
 
 @attrs.frozen
@@ -492,25 +606,33 @@ class QuotaSpecReference:
     """A reference to a QuotaSpec."""
 
     name: str
+    """The QuotaSpec's name."""
     namespace: str = ""
+    """Its namespace. The default is that of the binding."""
 
 
 @attrs.frozen
 class BoundService:
-    """A service: by ``name`` and ``namespace``, or by its full host as ``service``, where ``*`` means all services."""
+    """A service whose requests use quotas. Set ``name`` or ``service``."""
 
     name: str = ""
+    """The service's short name, such as ``ratings``."""
     namespace: str = ""
+    """The namespace for ``name``. The default is that of the binding."""
     domain: str = ""
+    """The service's DNS suffix. meshd does not need it, and finds the service by ``name`` and ``namespace``."""
     service: str = ""
+    """The service's full host, such as ``ratings.shop.svc.cluster.local``, or ``*`` for all services."""
 
 
 @attrs.frozen
 class QuotaSpecBinding:
-    """The services whose requests use quotas."""
+    """Applies QuotaSpecs to services. Requests to other services use no quota."""
 
     quotaSpecs: tuple[QuotaSpecReference, ...] = ()
+    """The QuotaSpecs to apply."""
     services: tuple[BoundService, ...] = ()
+    """The services whose incoming requests use the quotas."""
 
 
 MIXER_KINDS: Final[dict[str, type[Any]]] = {

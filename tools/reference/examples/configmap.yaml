@@ -1,1 +1,7 @@
-# reference/fields.md
+# operate/change-configuration.md#settings-for-the-whole-mesh
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: istio, namespace: istio-system}
+data:
+  mesh: |
+    connectTimeout: 5s

@@ -1,1 +1,6 @@
-# reference/fields.md
+# concepts/configuration-model.md#namespaces
+apiVersion: v1
+kind: Namespace
+metadata:
+  name: shop
+  labels: {istio-injection: enabled}   # in Kubernetes, new pods get a sidecar

@@ -1,1 +1,6 @@
-# reference/fields.md
+# traffic/egress.md#headers-from-secrets-egresspolicy
+apiVersion: v1
+kind: Secret
+metadata: {name: payments}
+stringData:
+  api-key: replace-with-your-key

@@ -53,10 +53,13 @@ class OutboundTrafficPolicyMode(StrEnum):
 
 @attrs.frozen
 class OutboundTrafficPolicy:
-    """What a proxy does with requests to unknown hosts. The zero value of the message is REGISTRY_ONLY."""
+    """What sidecars do with calls to hosts that the mesh does not know."""
 
     mode: OutboundTrafficPolicyMode = OutboundTrafficPolicyMode.REGISTRY_ONLY
+    """``REGISTRY_ONLY`` blocks these calls, and ``ALLOW_ANY`` forwards them to the address that the client called. With
+    ``ALLOW_ANY_DYNAMIC_DNS``, the sidecar itself resolves the host of each plaintext HTTP request."""
     tls: ClientTLSSettings | None = None
+    """With ``ALLOW_ANY_DYNAMIC_DNS``, sends these HTTP requests over TLS."""
 
 
 class InboundTrafficPolicyMode(StrEnum):
@@ -75,12 +78,16 @@ class InboundTrafficPolicy:
 
 @attrs.frozen
 class CertificateData:
-    """One additional trusted root: in PEM, or the URL of a SPIFFE bundle."""
+    """Root certificates of another CA or mesh that proxies trust. Set ``pem`` or ``spiffeBundleUrl``."""
 
     pem: str | None = None
+    """The root certificates, as PEM text."""
     spiffeBundleUrl: str | None = None
+    """The HTTPS URL of a SPIFFE bundle, from which the control plane fetches the roots."""
     certSigners: tuple[str, ...] = ()
     trustDomains: tuple[str, ...] = ()
+    """The trust domains whose identities these roots may sign, such as ``bank.example``. The default is the mesh's own.
+    """
 
     UNSUPPORTED: ClassVar[frozenset[str]] = frozenset({"certSigners"})
 
@@ -94,22 +101,25 @@ class MeshH2UpgradePolicy(StrEnum):
 
 @attrs.frozen
 class Settings:
-    """``ServiceSettings.Settings``."""
+    """The settings for the services in ``hosts``."""
 
     clusterLocal: bool = False
+    """With ``true``, callers use only the endpoints in their own cluster. ``false`` makes an exception to a wider
+    pattern."""
 
 
 @attrs.frozen
 class ServiceSettings:
-    """Settings for the services that have these hosts."""
+    """Keeps the calls to some services within each cluster."""
 
     settings: Settings | None = None
     hosts: tuple[str, ...] = ()
+    """The services' full names or wildcards, such as ``*.shop.svc.cluster.local``. The most specific match applies."""
 
 
 @attrs.frozen
 class LabelSelectorRequirement:
-    """``operator``: In, NotIn, Exists or DoesNotExist."""
+    """A condition on one label, with the operator ``In``, ``NotIn``, ``Exists`` or ``DoesNotExist``."""
 
     key: str = ""
     operator: str = ""
@@ -152,12 +162,14 @@ class CA:
 
 @attrs.frozen
 class DefaultProviders:
-    """Names of ``extensionProviders`` that apply if no Telemetry names others."""
+    """The ``extensionProviders`` that proxies use unless a Telemetry resource names others."""
 
     tracing: tuple[str, ...] = ()
+    """The provider that gets traces. Only the first name is used."""
     metrics: tuple[str, ...] = ("prometheus",)
-    """The value of an Istio installation."""
+    """The providers of metrics. ``[]`` turns Istio's standard metrics off."""
     accessLogging: tuple[str, ...] = ()
+    """The providers that get access logs, such as the built-in ``envoy``. They replace ``accessLogFile``."""
 
 
 class NormalizationType(StrEnum):
@@ -172,9 +184,11 @@ class NormalizationType(StrEnum):
 
 @attrs.frozen
 class ProxyPathNormalization:
-    """Which normalization proxies apply to paths before routes and policies read them."""
+    """How proxies normalize a path before routes, policies and the application see it."""
 
     normalization: NormalizationType = NormalizationType.DEFAULT
+    """``BASE`` (or ``DEFAULT``) resolves ``.`` and ``..``, ``MERGE_SLASHES`` also turns ``//`` into ``/``, and
+    ``DECODE_AND_MERGE_SLASHES`` first decodes ``%2F`` and ``%5C``. ``NONE`` leaves the path unchanged."""
 
 
 class TLSProtocol(StrEnum):
@@ -187,16 +201,19 @@ class TLSProtocol(StrEnum):
 
 @attrs.frozen
 class TLSConfig:
-    """TLS versions, curves and ciphers."""
+    """The TLS versions, curves and cipher suites that proxies use."""
 
     minProtocolVersion: TLSProtocol = TLSProtocol.TLS_AUTO
+    """The oldest TLS version that proxies accept from clients. ``TLS_AUTO`` means 1.2."""
     ecdhCurves: tuple[str, ...] = ()
+    """The curves for the key exchange, such as ``X25519`` and ``P-256``. You cannot set them in ``meshMTLS``."""
     cipherSuites: tuple[str, ...] = ()
+    """The cipher suites for TLS 1.2, such as ``ECDHE-ECDSA-AES128-GCM-SHA256``. Those of TLS 1.3 are fixed."""
 
 
 @attrs.frozen
 class DefaultTrafficPolicy:
-    """Settings for all hosts, unless a DestinationRule overrides them."""
+    """Connection limits and outlier detection for each service whose DestinationRule does not set them."""
 
     connectionPool: ConnectionPoolSettings | None = None
     outlierDetection: OutlierDetection | None = None
@@ -213,14 +230,14 @@ class Visibility(StrEnum):
 
 @attrs.frozen
 class MatchRule:
-    """``ServiceEntryVisibility.MatchRule``."""
+    """A condition on the namespace of a ServiceEntry."""
 
     namespaceSelector: LabelSelector | None = None
 
 
 @attrs.frozen
 class VisibilityPolicy:
-    """``ServiceEntryVisibility.Policy``: the first rule that matches applies."""
+    """The visibility of the ServiceEntries that match. The first policy that matches applies."""
 
     visibility: Visibility = Visibility.VISIBILITY_UNSPECIFIED
     matchingRules: tuple[MatchRule, ...] = ()
@@ -260,56 +277,86 @@ class Certificate:
 
 @attrs.frozen
 class IngressNginxController:
-    """A further controller of ingress-nginx, such as an internal one. It has a gateway of its own."""
+    """A further ingress-nginx controller, such as an internal one, which a separate gateway replaces."""
 
     className: str = ""
+    """The Ingress class to serve, as in ``--ingress-class``."""
     gatewaySelector: str = ""
-    """The value of the label ``istio`` of its gateway. The default is ``ingressgateway-`` and the class."""
+    """The value of the label ``istio`` on the gateways that serve this class. The default is ``ingressgateway-CLASS``.
+    """
     configMap: str = ""
+    """The controller's ConfigMap as ``NAMESPACE/NAME`` (``--configmap``). By default, meshd finds it by its standard
+    name or labels."""
     defaultCertificate: str = ""
+    """The Secret for hosts without a certificate and clients without SNI, as ``NAMESPACE/NAME``
+    (``--default-ssl-certificate``). The default is the gateway's mesh certificate."""
     defaultBackend: str = ""
+    """The Service for unknown paths and error pages, as ``NAMESPACE/NAME`` (``--default-backend-service``). The default
+    is that of the controller's chart, if it has one."""
     annotationsPrefix: str = "nginx.ingress.kubernetes.io"
+    """The prefix of the annotations to read (``--annotations-prefix``)."""
     watchIngressWithoutClass: bool = False
+    """Also serves the Ingresses that have no class (``--watch-ingress-without-class``)."""
     enableSslPassthrough: bool = True
+    """Lets Ingresses use the annotation ``ssl-passthrough``. Unlike ``--enable-ssl-passthrough``, it is on by default.
+    """
     tcpServices: str = ""
-    """The ConfigMap with TCP ports as ``NAMESPACE/NAME``. By default, its name identifies it."""
+    """The ConfigMap with TCP ports, as ``NAMESPACE/NAME`` (``--tcp-services-configmap``). By default, meshd finds it by
+    the name ``tcp-services`` or ``RELEASE-tcp``."""
     disableSvcExternalName: bool = False
+    """Forbids Services of type ``ExternalName`` as backends (``--disable-svc-external-name``)."""
     version: str = ""
-    """The controller's version, such as ``1.11.3``. By default, it is the label of its ConfigMap."""
+    """The controller's version, such as ``1.11.3``, which selects its defaults. Without it, meshd reads the label
+    ``app.kubernetes.io/version`` of its ConfigMap."""
     watchNamespace: str = ""
-    """Only the Ingresses of this namespace are served."""
+    """Serves only the Ingresses of this namespace (``--watch-namespace``). The default is all namespaces."""
     disableCatchAll: bool = False
-    """Ingresses with a ``defaultBackend`` are not served."""
+    """Ignores the Ingresses that have a ``defaultBackend`` (``--disable-catch-all``)."""
 
 
 @attrs.frozen
 class IngressNginx:
-    """A setting of meshd: the gateways also serve the Ingresses of ingress-nginx, with its annotations and defaults."""
+    """Makes gateways serve the Ingresses of ingress-nginx, with its annotations and defaults.
+
+    Most fields replace a flag of the controller. Istio does not have this setting.
+    """
 
     className: str = "nginx"
+    """The Ingress class to serve, as in ``--ingress-class``."""
     gatewayNamespaces: tuple[str, ...] = ("istio-system", "meshd-system")
-    """Only proxies in these namespaces get the Secrets that the Ingresses name."""
+    """The namespaces of the gateways. Only proxies there get the Secrets that the Ingresses name."""
     defaultCertificate: str = ""
-    """The Secret for hosts without a certificate, as ``NAMESPACE/NAME``."""
+    """The Secret for hosts without a certificate and clients without SNI, as ``NAMESPACE/NAME``
+    (``--default-ssl-certificate``). The default is the gateway's mesh certificate."""
     controllerNamespaces: tuple[str, ...] = ("ingress-nginx", "kube-system")
-    """A ConfigMap of ingress-nginx counts in these namespaces."""
+    """The namespaces in which meshd looks for the controller's ConfigMap."""
     configMap: str = ""
-    """The controller's ConfigMap as ``NAMESPACE/NAME``. By default, its name and its labels identify it."""
+    """The controller's ConfigMap as ``NAMESPACE/NAME`` (``--configmap``). By default, meshd finds it by its standard
+    name or labels."""
     defaultBackend: str = ""
-    """The Service for unknown paths and for error pages, as ``NAMESPACE/NAME``."""
+    """The Service for unknown paths and error pages, as ``NAMESPACE/NAME`` (``--default-backend-service``). The default
+    is that of the controller's chart, if it has one."""
     annotationsPrefix: str = "nginx.ingress.kubernetes.io"
+    """The prefix of the annotations to read (``--annotations-prefix``)."""
     watchIngressWithoutClass: bool = False
+    """Also serves the Ingresses that have no class (``--watch-ingress-without-class``)."""
     enableSslPassthrough: bool = True
+    """Lets Ingresses use the annotation ``ssl-passthrough``. Unlike ``--enable-ssl-passthrough``, it is on by default.
+    """
     tcpServices: str = ""
-    """The ConfigMap with TCP ports as ``NAMESPACE/NAME``. By default, its name identifies it."""
+    """The ConfigMap with TCP ports, as ``NAMESPACE/NAME`` (``--tcp-services-configmap``). By default, meshd finds it by
+    the name ``tcp-services`` or ``RELEASE-tcp``."""
     disableSvcExternalName: bool = False
+    """Forbids Services of type ``ExternalName`` as backends (``--disable-svc-external-name``)."""
     version: str = ""
-    """The controller's version, such as ``1.11.3``. By default, it is the label of its ConfigMap."""
+    """The controller's version, such as ``1.11.3``, which selects its defaults. Without it, meshd reads the label
+    ``app.kubernetes.io/version`` of its ConfigMap."""
     watchNamespace: str = ""
-    """Only the Ingresses of this namespace are served."""
+    """Serves only the Ingresses of this namespace (``--watch-namespace``). The default is all namespaces."""
     disableCatchAll: bool = False
-    """Ingresses with a ``defaultBackend`` are not served."""
+    """Ignores the Ingresses that have a ``defaultBackend`` (``--disable-catch-all``)."""
     otherControllers: tuple[IngressNginxController, ...] = ()
+    """Further controllers, each with its own class and gateway."""
 
     def controllers(self) -> tuple[IngressNginxController, ...]:
         """One controller for each class. Only that of the ordinary gateway has no ``gatewaySelector``."""
@@ -328,67 +375,121 @@ _ALL_NAMESPACES = ("*",)
 
 @attrs.frozen
 class MeshConfig:
-    """The settings of the whole mesh; every default is that of Istio."""
+    """The settings for the whole mesh, such as access logs, tracing, default timeouts and access to unknown hosts.
+
+    Write them under ``mesh`` in the ConfigMap ``istio`` of the root namespace, or in a file for ``--mesh-config``.
+    """
 
     proxyListenPort: Int32 = 15001
     proxyInboundListenPort: Int32 = 15006
     proxyHttpPort: Int32 = 0
+    """A further port on 127.0.0.1 at which each sidecar acts as an HTTP proxy for its application. With 0, there is
+    none."""
     connectTimeout: Duration = Duration(10.0)
+    """The time limit for connecting to an endpoint, unless a DestinationRule sets another."""
     hboneIdleTimeout: Duration = Duration(3600.0)
     protocolDetectionTimeout: Duration = Duration(0.0)
+    """On a port without a declared protocol, how long a proxy waits for the client's first bytes before it treats the
+    connection as TCP. With ``0s``, the proxy's own limits apply, such as ``sniff-timeout``."""
     tcpKeepalive: TcpKeepalive | None = None
+    """TCP keepalive probes for the connections that proxies open. A DestinationRule can override each field."""
     ingressClass: str = "istio"
+    """meshd serves the Ingresses whose annotation ``kubernetes.io/ingress.class`` has this value."""
     ingressService: str = "istio-ingressgateway"
+    """The gateway's Service, whose addresses meshd writes to the ``status`` of Ingresses. Another name than the default
+    is also the default of ``ingressSelector``."""
     ingressControllerMode: IngressControllerMode = IngressControllerMode.STRICT
+    """``STRICT`` serves only the Ingresses of the mesh's class, ``DEFAULT`` also those without a class, and ``OFF``
+    none."""
     ingressSelector: str = ""
+    """The value of the label ``istio`` on the gateways that serve Ingresses. The default is ``ingressgateway``."""
     ingressNginx: IngressNginx | None = None
     enableTracing: bool = True
+    """With ``false``, proxies send no spans to ``defaultConfig.tracing.zipkin``. It does not affect Telemetry resources
+    or ``defaultProviders``."""
     accessLogFile: str = ""
+    """The file to which each proxy writes its access log. No value, or ``/dev/stdout``, means the log that the proxy's
+    ``--access-log`` sets."""
     accessLogFormat: str = ""
+    """The format of a log line, with operators such as ``%RESPONSE_CODE%``, or for ``JSON`` an object of them as text.
+    The default is Istio's format."""
     accessLogEncoding: AccessLogEncoding = AccessLogEncoding.TEXT
+    """Whether each line of the access log is text or a JSON object."""
     enableEnvoyAccessLogService: bool = False
     disableEnvoyListenerLog: bool = False
     defaultConfig: ProxyConfig = ProxyConfig()
+    """The settings of all proxy processes."""
     outboundTrafficPolicy: OutboundTrafficPolicy = OutboundTrafficPolicy(OutboundTrafficPolicyMode.ALLOW_ANY)
+    """What sidecars do with calls to unknown hosts, unless a Sidecar resource sets it. Without this block, they forward
+    them."""
     inboundTrafficPolicy: InboundTrafficPolicy = InboundTrafficPolicy()
     configSources: tuple[ConfigSource, ...] = ()
     enableAutoMtls: bool = True
+    """Whether callers use mutual TLS with each endpoint that supports it. With ``false``, they do so only if a
+    DestinationRule sets ``ISTIO_MUTUAL``."""
     trustDomain: str = "cluster.local"
+    """The first part of each identity. Only ``meshd control --trust-domain`` sets it, so this value must be the same.
+    """
     trustDomainAliases: tuple[str, ...] = ()
+    """Further trust domains that proxies and policies treat as the mesh's own, such as its former name."""
     caCertificates: tuple[CertificateData, ...] = ()
+    """Root certificates of other CAs or meshes that proxies trust for mutual TLS."""
     defaultServiceExportTo: tuple[str, ...] = _ALL_NAMESPACES
+    """The namespaces that can see a Service or ServiceEntry that does not list any: names, ``.`` for its own, or ``*``
+    for all."""
     defaultVirtualServiceExportTo: tuple[str, ...] = _ALL_NAMESPACES
+    """The ``exportTo`` of each VirtualService that has none."""
     defaultDestinationRuleExportTo: tuple[str, ...] = _ALL_NAMESPACES
+    """The ``exportTo`` of each DestinationRule that has none."""
     rootNamespace: str = "istio-system"
+    """The namespace whose policies and other resources apply to the whole mesh."""
     localityLbSetting: LocalityLoadBalancerSetting = LocalityLoadBalancerSetting(enabled=True)
+    """How callers prefer nearby endpoints, unless a DestinationRule sets it. By default, they do so for services with
+    outlier detection."""
     zoneAwareLbSetting: ZoneAwareLoadBalancerSetting | None = None
+    """Instead of ``localityLbSetting``: keeps requests in the caller's zone, as far as all endpoints still get the same
+    load."""
     dnsRefreshRate: Duration = Duration(60.0)
+    """How often proxies resolve a service's DNS name again if the answer has no TTL."""
     h2UpgradePolicy: MeshH2UpgradePolicy = MeshH2UpgradePolicy.DO_NOT_UPGRADE
+    """With ``UPGRADE``, proxies use HTTP/2 to all ports that are declared as HTTP, unless a DestinationRule sets
+    otherwise."""
     inboundClusterStatName: str = ""
     outboundClusterStatName: str = ""
     certificates: tuple[Certificate, ...] = ()
     serviceSettings: tuple[ServiceSettings, ...] = ()
     serviceScopeConfigs: tuple[ServiceScopeConfigs, ...] = ()
     enablePrometheusMerge: bool = True
+    """In Kubernetes, whether an injected sidecar serves its application's metrics together with its own, if the pod has
+    ``prometheus.io`` annotations."""
     verifyCertificateAtClient: bool | None = None
     ca: CA | None = None
     extensionProviders: tuple[ExtensionProvider, ...] = ()
+    """The external authorizers, trace collectors and log destinations that policies and Telemetry resources can name.
+    """
     defaultProviders: DefaultProviders = DefaultProviders()
     discoverySelectors: tuple[LabelSelector, ...] = ()
     pathNormalization: ProxyPathNormalization = ProxyPathNormalization()
     defaultHttpRetryPolicy: HTTPRetry | None = None
+    """The retries of each route that sets none. The default is two retries after connection errors."""
     defaultInboundHttpRetryPolicy: HTTPRetry | None = None
+    """The retries from a sidecar to its own application; only ``attempts``, ``retryOn`` and ``backoff`` apply. The
+    default is two retries if the connection is reset before the request is sent."""
     meshMTLS: TLSConfig | None = None
+    """The minimum TLS version and the cipher suites for mutual TLS within the mesh."""
     tlsDefaults: TLSConfig | None = None
+    """The defaults for all other TLS: at a gateway's servers, and to servers outside the mesh."""
     defaultTrafficPolicy: DefaultTrafficPolicy | None = None
     serviceEntryVisibility: ServiceEntryVisibility | None = None
     policyCheckFailOpen: bool = False
-    """Fields of Istio 1.4 for its policies (``config.istio.io``)."""
+    """With ``true``, a request passes if one of Mixer's out-of-process adapters cannot check it. Otherwise it gets 503.
+    """
     ambientOnSidecars: bool = False
-    """A field of meshd: pods in ambient mode get sidecars, and these carry out the policies of waypoints."""
+    """With ``true``, pods that are labelled for Istio's ambient mode get sidecars, which enforce the policies of their
+    waypoints. Istio does not have this setting."""
     tcpConnectionReuse: bool | None = None
-    """A field of meshd: two proxies keep a mutual TLS connection open for the next TCP connection of a client.
-    Without a value, this is on."""
+    """Whether two proxies keep a mutual TLS connection open for a client's next TCP connection, which is the default.
+    Istio does not have this setting."""
 
     UNSUPPORTED: ClassVar[frozenset[str]] = frozenset(
         {
@@ -422,19 +523,24 @@ class MeshConfig:
 
 @attrs.frozen
 class NetworkEndpoints:
-    """``Network.NetworkEndpoints``: exactly one of the two fields."""
+    """Selects the workloads of a network. Set one of the two fields."""
 
     fromCidr: str | None = None
+    """The range of their IP addresses, such as ``10.88.0.0/16``."""
     fromRegistry: str | None = None
+    """The name of their Kubernetes cluster."""
 
 
 @attrs.frozen
 class IstioNetworkGateway:
-    """``Network.IstioNetworkGateway``: an address, or the name of a service."""
+    """A gateway through which other networks reach this one. Set ``address`` or ``registryServiceName``."""
 
     port: UInt32 = 0
+    """The gateway's port, usually 15443."""
     registryServiceName: str | None = None
+    """The full name of the gateway's Kubernetes Service, whose external addresses callers use."""
     address: str | None = None
+    """The IP address or DNS name at which other networks reach the gateway."""
     locality: str = ""
 
     IRRELEVANT: ClassVar[Map[str, str]] = Map(
@@ -444,14 +550,23 @@ class IstioNetworkGateway:
 
 @attrs.frozen
 class Network:
-    """One network."""
+    """A group of workloads that can reach each other directly."""
 
     endpoints: tuple[NetworkEndpoints, ...] = ()
+    """The workloads that belong to this network, in addition to those with its name in the label
+    ``topology.istio.io/network``."""
     gateways: tuple[IstioNetworkGateway, ...] = ()
+    """The gateways through which other networks reach these workloads. If the network has none, callers connect
+    directly."""
 
 
 @attrs.frozen
 class MeshNetworks:
-    """Networks by name."""
+    """Connects networks whose workloads cannot reach each other directly, through gateways.
+
+    Write it under ``meshNetworks`` in the ConfigMap ``istio`` of the root namespace, or in a file for
+    ``--mesh-networks``.
+    """
 
     networks: Map[str, Network] = Map()
+    """The networks, by the name that workloads have in the label ``topology.istio.io/network``."""

@@ -23,14 +23,15 @@ LOCAL_CLIENTS: Final = "LOCALHOST_CLIENTS"
 
 @attrs.frozen
 class Address:
-    """``Tracing.Zipkin`` and ``Tracing.Datadog``."""
+    """The address of a trace collector."""
 
     address: str = ""
+    """The host and port, such as ``zipkin.monitoring:9411``."""
 
 
 @attrs.frozen
 class Lightstep:
-    """``Tracing.Lightstep``."""
+    """A Lightstep collector for traces."""
 
     address: str = ""
     accessToken: str = attrs.field(default="", repr=False)
@@ -38,7 +39,7 @@ class Lightstep:
 
 @attrs.frozen
 class Stackdriver:
-    """``Tracing.Stackdriver``."""
+    """The settings for traces in Google Cloud."""
 
     debug: bool = False
     maxNumberOfAttributes: Int64 | None = None
@@ -48,7 +49,7 @@ class Stackdriver:
 
 @attrs.frozen
 class OpenCensusAgent:
-    """``Tracing.OpenCensusAgent``."""
+    """An OpenCensus collector for traces."""
 
     address: str = ""
     context: tuple[TraceContext, ...] = ()
@@ -56,42 +57,53 @@ class OpenCensusAgent:
 
 @attrs.frozen
 class Literal:
-    """``Tracing.Literal``."""
+    """A fixed value for a tag."""
 
     value: str = ""
+    """The tag's value."""
 
 
 @attrs.frozen
 class Named:
-    """``Tracing.Environment`` and ``Tracing.RequestHeader``."""
+    """An environment variable or request header that supplies a tag's value."""
 
     name: str = ""
+    """The name of the variable or header."""
     defaultValue: str = ""
+    """The tag's value if the variable or header is missing."""
 
 
 @attrs.frozen
 class CustomTag:
-    """``Tracing.CustomTag``: exactly one of these fields."""
+    """The source of a tag's value. Set exactly one field."""
 
     literal: Literal | None = None
     environment: Named | None = None
+    """Takes the value from an environment variable of the proxy."""
     header: Named | None = None
+    """Takes the value from a request header."""
 
 
 @attrs.frozen
 class Tracing:
-    """At most one of the first five fields. ``sampling`` is in percent, and 0 means the default of 1."""
+    """The older settings for tracing. A Telemetry resource takes precedence."""
 
     zipkin: Address | None = None
+    """A Zipkin collector, which proxies use if no Telemetry resource or ``defaultProviders`` sets up tracing."""
     lightstep: Lightstep | None = None
     datadog: Address | None = None
     stackdriver: Stackdriver | None = None
     openCensusAgent: OpenCensusAgent | None = None
     customTags: Map[str, CustomTag] = Map()
+    """Further tags for each span, by name."""
     maxPathTagLength: UInt32 = 0
+    """The maximum length of the request's path in a span. 0 means 256."""
     sampling: float | None = None
+    """The percentage of requests that start a trace. 0 or no value means 1."""
     tlsSettings: ClientTLSSettings | None = None
+    """TLS to the ``zipkin`` collector, if it is not a service of the mesh."""
     enableIstioTags: bool | None = None
+    """With ``false``, the spans for ``zipkin`` omit Istio's tags, such as ``istio.canonical_service``."""
 
     UNSUPPORTED: ClassVar[frozenset[str]] = frozenset({"datadog", "lightstep", "openCensusAgent", "stackdriver"})
 
@@ -109,7 +121,7 @@ class AuthenticationPolicy(StrEnum):
 
 @attrs.frozen
 class SDS:
-    """An old message that nothing reads."""
+    """Istio's former settings for the delivery of certificates."""
 
     enabled: bool = False
     k8sSaJwtPath: str = ""
@@ -131,21 +143,26 @@ class ForwardClientCertDetails(StrEnum):
 
 @attrs.frozen
 class ProxyProtocolConfiguration:
-    """``Topology.ProxyProtocolConfiguration``: it has no fields; it counts if it is present."""
+    """Makes gateways expect the PROXY protocol, with which a load balancer sends the client's address. Write ``{}``."""
 
 
 @attrs.frozen
 class Topology:
-    """The proxies in front of a gateway."""
+    """Tells gateways about the load balancers or CDNs in front of them."""
 
     numTrustedProxies: UInt32 = 0
+    """The number of HTTP proxies in front of the gateway. With N, the client's address is the Nth entry from the end of
+    ``x-forwarded-for``, and with 0, that of the connection."""
     forwardClientCertDetails: ForwardClientCertDetails = ForwardClientCertDetails.UNDEFINED
+    """What a gateway does with the header ``x-forwarded-client-cert``: ``SANITIZE`` removes it, ``SANITIZE_SET`` (the
+    default) replaces it with the client's certificate, and ``APPEND_FORWARD`` adds that certificate. ``FORWARD_ONLY``
+    keeps the header only from clients with a certificate, and ``ALWAYS_FORWARD_ONLY`` from all."""
     proxyProtocol: ProxyProtocolConfiguration | None = None
 
 
 @attrs.frozen
 class KeyAccelerator:
-    """``PrivateKeyProvider.CryptoMb`` and ``QAT``."""
+    """The settings of hardware that signs with the private key."""
 
     pollDelay: Duration | None = None
     fallback: bool | None = None
@@ -186,7 +203,7 @@ class ProxyStatsMatcher:
 
 @attrs.frozen
 class Server:
-    """``ProxyHeaders.Server``; an empty ``value`` means ``istio-envoy``."""
+    """The header ``server`` of responses."""
 
     disabled: bool | None = None
     value: str = ""
@@ -194,14 +211,14 @@ class Server:
 
 @attrs.frozen
 class Disabled:
-    """``ProxyHeaders.RequestId``, ``AttemptCount`` and ``EnvoyDebugHeaders``."""
+    """Turns off a header that proxies add by default."""
 
     disabled: bool | None = None
 
 
 @attrs.frozen
 class Enabled:
-    """``ProxyHeaders.XForwardedHost`` and ``XForwardedPort``."""
+    """Turns on a header that proxies do not add by default."""
 
     enabled: bool | None = None
 
@@ -215,7 +232,7 @@ class MetadataExchangeMode(StrEnum):
 
 @attrs.frozen
 class MetadataExchangeHeaders:
-    """``ProxyHeaders.MetadataExchangeHeaders``."""
+    """The headers in which proxies tell each other about their workloads."""
 
     mode: MetadataExchangeMode = MetadataExchangeMode.UNDEFINED
 
@@ -233,9 +250,12 @@ class SetCurrentClientCertDetails:
 
 @attrs.frozen
 class ProxyHeaders:
-    """Headers that proxies add."""
+    """The headers that proxies add."""
 
     forwardedClientCert: ForwardClientCertDetails = ForwardClientCertDetails.UNDEFINED
+    """What a sidecar does with the header ``x-forwarded-client-cert``, with the values of
+    ``gatewayTopology.forwardClientCertDetails``. The default is ``APPEND_FORWARD``, which adds the caller's identity.
+    """
     setCurrentClientCertDetails: SetCurrentClientCertDetails | None = None
     requestId: Disabled | None = None
     server: Server | None = None
@@ -289,21 +309,37 @@ class PathWithEscapedSlashesAction(StrEnum):
 
 @attrs.frozen
 class ConnectionSettings:
-    """Limits of listeners and connections; absent values are those of ``--limit``."""
+    """Timeouts and HTTP/2 limits for the connections that proxies accept.
+
+    A proxy's own ``--limit`` takes precedence.
+    """
 
     profile: Profile = Profile.SIDECAR
     listenerPerConnectionBufferLimitBytes: Int32 | None = None
     clusterPerConnectionBufferLimitBytes: Int32 | None = None
     httpIdleTimeout: Duration | None = None
+    """Closes a client's connection after this time without requests. The default is one hour (``idle-timeout``)."""
     httpMaxConnectionDuration: Duration | None = None
+    """The age at which a client's connection ends, after its current request. By default, there is no limit
+    (``connection-age``)."""
     httpDrainTimeout: Duration | None = None
     httpRequestTimeout: Duration | None = None
     httpRequestHeadersTimeout: Duration | None = None
+    """The time in which a client must send a request's headers, or it gets 408. The default is 60 s
+    (``header-timeout``)."""
     httpStreamIdleTimeout: Duration | None = None
+    """Ends a request, response or WebSocket after this time without data. The default is one hour
+    (``stream-idle-timeout``)."""
     httpMaxStreamDuration: Duration | None = None
     httpMaxConcurrentStreams: Int32 | None = None
+    """The maximum number of concurrent requests on a client's HTTP/2 connection. The default is the limit
+    ``h2-max-streams``."""
     http2InitialStreamWindowSize: Int32 | None = None
+    """The bytes of one HTTP/2 body that a proxy buffers, at least 65535. The default is 256 KiB (``h2-stream-window``).
+    """
     http2InitialConnectionWindowSize: Int32 | None = None
+    """The bytes that can be in transit on one HTTP/2 connection, at least 65535. The default is 4 MiB
+    (``h2-connection-window``)."""
     httpHeadersWithUnderscoresAction: HeadersWithUnderscoresAction = (
         HeadersWithUnderscoresAction.HEADERS_WITH_UNDERSCORES_UNSPECIFIED
     )
@@ -342,16 +378,21 @@ class RemoteService:
 
 @attrs.frozen
 class ProxyConfig:
-    """Settings of the proxy processes; the defaults are Istio's, except that ``drainDuration`` is 5 s.
+    """The settings of proxy processes.
 
-    ``concurrency`` applies to injected proxies, and to others that run with ``--workers auto``.
+    A ProxyConfig resource, or a pod's annotation ``proxy.istio.io/config``, overrides some of them for single
+    workloads.
     """
 
     configPath: str = "./etc/istio/proxy"
     binaryPath: str = "/usr/local/bin/envoy"
     serviceCluster: str | None = None
     tracingServiceName: TracingServiceName | None = None
+    """How spans name a service: by its ``app`` label and namespace (the default), or by its canonical name with or
+    without the namespace."""
     drainDuration: Duration | None = None
+    """How long active requests may take to finish after a hot restart or the removal of a port. The default is 5 s, and
+    ``--drain-timeout`` takes precedence."""
     discoveryAddress: str = "istiod.istio-system.svc:15012"
     discoveryRefreshDelay: Duration | None = None
     zipkinAddress: str = ""
@@ -363,22 +404,33 @@ class ProxyConfig:
     customConfigFile: str = ""
     statNameLength: Int32 = 189
     concurrency: Int32 | None = None
+    """The number of worker processes of injected proxies, and of others with ``--workers auto``. 0 means one for each
+    available CPU, which is also the default with ``--workers auto``."""
     proxyBootstrapTemplatePath: str = ""
     interceptionMode: InboundInterceptionMode = InboundInterceptionMode.REDIRECT
+    """How injected sidecars capture inbound traffic; with ``TPROXY``, the application sees the caller's address.
+    ``NONE`` works only on single pods."""
     tracing: Tracing | None = None
     sds: SDS | None = None
     envoyAccessLogService: RemoteService | None = None
     envoyMetricsService: RemoteService | None = None
     proxyMetadata: Labels = Map()
+    """Variables for the proxies, such as ``MESHD_SIDECAR_LOG_LEVEL: debug`` or ``ISTIO_META_DNS_CAPTURE: "true"``."""
     runtimeValues: Labels = Map()
     statusPort: Int32 = 15020
     extraStatTags: tuple[str, ...] = ()
     gatewayTopology: Topology | None = None
     terminationDrainDuration: Duration | None = None
+    """How long active requests may take to finish when a proxy stops. The default is 5 s, and ``--drain-timeout`` takes
+    precedence."""
     meshId: str = ""
+    """The mesh's name in the tag ``istio.mesh_id`` of spans."""
     readinessProbe: ReadinessProbe | None = None
+    """The health check that sidecars outside Kubernetes run on their application, unless their WorkloadGroup has one.
+    """
     proxyStatsMatcher: ProxyStatsMatcher | None = None
     holdApplicationUntilProxyStarts: bool | None = None
+    """With ``true``, a pod's application starts only when its injected sidecar is ready."""
     caCertificatesPem: tuple[str, ...] = ()
     image: ProxyImage | None = None
     privateKeyProvider: PrivateKeyProvider | None = None

@@ -14,15 +14,28 @@ from meshd.config.kinds.fields import Labels, LabelsSelector, Map, Natural, UInt
 
 @attrs.frozen
 class WorkloadEntry:
-    """An endpoint. ``ports`` maps port names to numbers; a ``weight`` of 0 means 1."""
+    """Adds one server, such as a virtual machine, to the services that select its labels.
+
+    The endpoints of a ServiceEntry and the template of a WorkloadGroup have the same fields.
+    """
 
     address: str = ""
+    """The server's IP address, or its DNS name if the ServiceEntry resolves names."""
     ports: Map[str, UInt32] = Map()
+    """The server's port for each port name of the service, as in ``{http: 8080}``. The default is the service's
+    ``targetPort``."""
     labels: Labels = Map()
+    """The labels by which services and subsets select the server, such as ``{app: reviews, version: v1}``."""
     network: str = ""
+    """The server's network in a mesh with several. Callers in other networks reach it through that network's gateway.
+    """
     locality: str = ""
+    """Where the server runs, as ``region/zone/subzone``, such as ``europe/a``."""
     weight: UInt32 = 0
+    """The server's share of the traffic, relative to the other endpoints. 0 means 1."""
     serviceAccount: str = ""
+    """The service account of the server's sidecar, in this namespace. Callers then use mutual TLS, so leave it out for
+    a server without a sidecar."""
 
 
 class Location(StrEnum):
@@ -44,94 +57,130 @@ class Resolution(StrEnum):
 
 @attrs.frozen
 class ServicePort:
-    """A port. An empty ``protocol`` means that the proxy detects it, whatever the name is.
-
-    ``targetPort`` 0 means ``number``.
-    """
+    """A port of a ServiceEntry."""
 
     number: UInt32
+    """The port that clients call."""
     name: str
+    """A unique name for the port, such as ``https``. It does not declare the protocol."""
     protocol: str = ""
+    """``HTTP``, ``HTTP2``, ``GRPC``, ``HTTPS``, ``TLS`` or ``TCP``, as the client sends it. Without it, the proxy
+    detects the protocol."""
     targetPort: UInt32 = 0
+    """The port on which the endpoints listen. 0 means the same as ``number``."""
 
 
 @attrs.frozen
 class ServiceEntry:
-    """Hosts, their ports, and the source of their endpoints."""
+    """Adds a service that meshd does not discover, such as an external API or a database, so that rules can name it."""
 
     hosts: tuple[str, ...] = attrs.field(converter=full_names)
+    """The names that clients call, such as ``api.example.com`` or ``*.example.com``."""
     addresses: tuple[str, ...] = ()
+    """The IP addresses or CIDR ranges that clients call. They identify the service for plain TCP, which carries no host
+    name."""
     ports: tuple[ServicePort, ...] = ()
+    """The ports that clients call."""
     location: Location = Location.MESH_EXTERNAL
+    """With ``MESH_INTERNAL``, callers use mutual TLS with the endpoints that support it. ``MESH_EXTERNAL`` is for
+    servers outside the mesh."""
     resolution: Resolution = Resolution.NONE
+    """Where connections go: to the address that the client called (``NONE``), to the endpoints' IP addresses
+    (``STATIC``), or to the addresses of their names (``DNS``). ``DNS_ROUND_ROBIN`` treats one name as a single
+    endpoint, and ``DYNAMIC_DNS`` resolves each request's host under a wildcard."""
     endpoints: tuple[WorkloadEntry, ...] = ()
+    """The servers of the service. With ``resolution: DNS``, the default is the host itself."""
     workloadSelector: LabelsSelector | None = None
+    """Instead of ``endpoints``: uses the workloads of this namespace that have these labels."""
     exportTo: tuple[str, ...] = ()
+    """The namespaces that can see the service: names, ``.`` for this one, or ``*`` for all. The default is MeshConfig's
+    ``defaultServiceExportTo``, which is all."""
     subjectAltNames: tuple[str, ...] = ()
+    """When a proxy opens TLS to the service, the server's certificate must have one of these names or SPIFFE IDs."""
 
 
 @attrs.frozen
 class ObjectMeta:
-    """``WorkloadGroup.ObjectMeta``: the metadata of the entries."""
+    """The labels and annotations that each workload of a group gets."""
 
     labels: Labels = Map()
+    """Labels for services and policies to select, such as ``{app: reviews}``. A sidecar's own ``--label`` takes
+    precedence."""
     annotations: Labels = Map()
+    """Annotations for the WorkloadEntry of each sidecar in the group."""
 
 
 @attrs.frozen
 class HTTPHeader:
-    """A header of a probe."""
+    """A request header of a probe."""
 
     name: str = ""
+    """The header's name."""
     value: str = ""
+    """The header's value."""
 
 
 @attrs.frozen
 class HTTPHealthCheckConfig:
-    """An HTTP probe. It succeeds with a status below 400; an empty ``scheme`` means HTTP."""
+    """Probes with an HTTP GET request, which succeeds with a status below 400."""
 
     port: UInt32
+    """The application's port to call."""
     path: str = ""
+    """The path to request, such as ``/health``. The default is ``/``."""
     host: str = ""
+    """The address to connect to. The default is that of the application."""
     scheme: str = ""
+    """``HTTP`` (the default) or ``HTTPS``."""
     httpHeaders: tuple[HTTPHeader, ...] = ()
+    """Headers to send with the request."""
 
 
 @attrs.frozen
 class TCPHealthCheckConfig:
-    """A TCP probe. It succeeds if the port accepts a connection; an empty ``host`` means localhost."""
+    """Probes whether a port accepts TCP connections."""
 
     port: UInt32
+    """The application's port to connect to."""
     host: str = ""
+    """The address to connect to. The default is that of the application."""
 
 
 @attrs.frozen
 class ExecHealthCheckConfig:
-    """A command as probe. It succeeds with the exit code 0."""
+    """Probes with a command, which succeeds with exit code 0. The sidecar needs ``--exec-probes``."""
 
     command: tuple[str, ...]
+    """The program and its arguments, such as ``[pg_isready, -q]``. It runs without a shell."""
 
 
 @attrs.frozen
 class GrpcHealthCheckConfig:
-    """A probe with the gRPC health service."""
+    """Probes with gRPC's standard health service."""
 
     port: UInt32 = 0
+    """The port to call. 0 means that of the sidecar's ``--upstream``."""
     service: str = ""
+    """The service name to ask about. Without it, the probe asks about the whole server."""
 
 
 @attrs.frozen
 class ReadinessProbe:
-    """Exactly one of the last four fields.
+    """A health check that a sidecar runs on its application, which gets traffic only while it is healthy.
 
-    The defaults, also for 0, are: every 10 s, a timeout of 1 s, 1 success, 3 failures.
+    Set exactly one of ``httpGet``, ``tcpSocket``, ``exec`` and ``grpc``.
     """
 
     initialDelaySeconds: Natural = 0
+    """The seconds to wait before the first probe."""
     timeoutSeconds: Natural = 0
+    """The seconds after which a probe counts as failed. 0 means 1."""
     periodSeconds: Natural = 0
+    """The seconds between two probes. 0 means 10."""
     successThreshold: Natural = 0
+    """The number of consecutive successes that make the workload healthy. 0 means 1."""
     failureThreshold: Natural = 0
+    """The number of consecutive failures that make the workload unhealthy. 0 means 3."""
     httpGet: HTTPHealthCheckConfig | None = None
     tcpSocket: TCPHealthCheckConfig | None = None
     exec: ExecHealthCheckConfig | None = None
@@ -140,8 +189,12 @@ class ReadinessProbe:
 
 @attrs.frozen
 class WorkloadGroup:
-    """``template`` is a WorkloadEntry without an address."""
+    """Gives labels, a service account and a health check to the sidecars that start with ``--group NAME``."""
 
     template: WorkloadEntry
+    """The ports, network, locality and weight of each workload, without an address. If it has a ``serviceAccount``,
+    only sidecars with that account can join."""
     metadata: ObjectMeta | None = None
     probe: ReadinessProbe | None = None
+    """The health check that each sidecar runs on its application. The default is MeshConfig's
+    ``defaultConfig.readinessProbe``."""

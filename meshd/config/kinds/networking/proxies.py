@@ -19,12 +19,16 @@ from meshd.config.kinds.networking.virtual_service import Destination
 
 @attrs.frozen
 class Port:
-    """The port of a server. ``protocol``: HTTP, HTTPS, GRPC, GRPC-WEB, HTTP2, MONGO, TCP or TLS."""
+    """A port on which a proxy listens, and its protocol."""
 
     number: UInt32 = 0
+    """The port number, such as 443."""
     protocol: str = ""
+    """``HTTP``, ``HTTPS``, ``HTTP2``, ``GRPC``, ``GRPC-WEB``, ``TLS``, ``TCP`` or ``MONGO``."""
     name: str = ""
+    """A name for the port, such as ``https``. A Gateway's port must have one."""
     targetPort: UInt32 = 0
+    """An obsolete field, which meshd rejects. A Service maps ports to other ones."""
 
 
 class ServerTLSmode(StrEnum):
@@ -50,58 +54,103 @@ class TLSProtocol(StrEnum):
 
 @attrs.frozen
 class TLSCertificate:
-    """``ServerTLSSettings.TLSCertificate``: the files of one certificate, if there are several."""
+    """The files of one of a server's certificates."""
 
     serverCertificate: str = ""
+    """The PEM file with the certificate and its chain."""
     privateKey: str = ""
+    """The PEM file with the certificate's key."""
     caCertificates: str = ""
+    """The PEM file with the CAs that verify clients. Only the first one in the list is used, and only if the server has
+    no ``caCertificates`` of its own."""
 
 
 @attrs.frozen
 class ServerTLSSettings:
-    """The TLS settings of a server."""
+    """TLS for the connections that a proxy accepts. Files are paths on the proxy's machine.
+
+    A Gateway's server that terminates TLS and names no certificate gets one automatically, with ``--acme`` or from the
+    local CA.
+    """
 
     httpsRedirect: bool = False
+    """On an HTTP server, redirects all requests to HTTPS with status 301."""
     mode: ServerTLSmode = ServerTLSmode.PASSTHROUGH
+    """``SIMPLE`` terminates TLS, ``MUTUAL`` also requires a client certificate, ``OPTIONAL_MUTUAL`` verifies one if it
+    is sent, and ``ISTIO_MUTUAL`` accepts only the mesh's proxies. ``PASSTHROUGH`` forwards encrypted connections by a
+    VirtualService's ``tls`` rules, and ``AUTO_PASSTHROUGH`` forwards those of sidecars in other networks."""
     serverCertificate: str = ""
+    """The PEM file with the server's certificate and its chain."""
     privateKey: str = ""
+    """The PEM file with the certificate's key."""
     caCertificates: str = ""
+    """The PEM file with the CAs that verify client certificates."""
     caCrl: str = ""
+    """A PEM file with revocation lists for client certificates. With ``credentialName``, put them in the Secret's
+    ``ca.crl`` instead."""
     credentialName: str = ""
+    """Instead of files: a Secret in the gateway's namespace with ``tls.crt`` and ``tls.key``, and with ``ca.crt`` to
+    verify clients. A Sidecar cannot use Secrets."""
     credentialNames: tuple[str, ...] = ()
+    """Instead of ``credentialName``: up to two Secrets, for an RSA and an ECDSA certificate."""
     caCertCredentialName: str = ""
+    """A separate Secret whose ``ca.crt`` verifies client certificates."""
     tlsCertificates: tuple[TLSCertificate, ...] = ()
+    """Instead of ``serverCertificate`` and ``privateKey``: the files of up to two certificates, for RSA and ECDSA."""
     subjectAltNames: tuple[str, ...] = ()
+    """A client's certificate must have one of these names. Without them, any name is accepted."""
     verifyCertificateSpki: tuple[str, ...] = ()
+    """Accepts only client certificates whose public key has one of these SHA-256 hashes, in base64, or that
+    ``verifyCertificateHash`` lists."""
     verifyCertificateHash: tuple[str, ...] = ()
+    """Accepts only client certificates that have one of these SHA-256 fingerprints, in hexadecimal, or whose key
+    ``verifyCertificateSpki`` lists."""
     minProtocolVersion: TLSProtocol = TLSProtocol.TLS_AUTO
+    """The oldest TLS version to accept; versions below 1.2 need ``--envoy``. ``TLS_AUTO`` means 1.2, unless
+    MeshConfig's ``tlsDefaults`` (``meshMTLS`` for ``ISTIO_MUTUAL``) sets another."""
     maxProtocolVersion: TLSProtocol = TLSProtocol.TLS_AUTO
+    """The newest TLS version to accept. ``TLS_AUTO`` means 1.3."""
     cipherSuites: tuple[str, ...] = ()
+    """The cipher suites for TLS 1.2, such as ``ECDHE-ECDSA-AES128-GCM-SHA256``. The default comes from MeshConfig's
+    ``tlsDefaults`` (``meshMTLS`` for ``ISTIO_MUTUAL``)."""
     insecureSkipVerify: bool | None = None
+    """With ``true``, the proxy accepts any client certificate without verifying it."""
     ecdhCurves: tuple[str, ...] = ()
+    """The curves for the key exchange, such as ``X25519`` and ``P-256``. The default comes from MeshConfig's
+    ``tlsDefaults``."""
     alpnProtocols: tuple[str, ...] = ()
+    """The protocols that the server offers in the handshake (ALPN). The default for HTTPS is ``[h2, http/1.1]``."""
 
 
 @attrs.frozen
 class Server:
-    """One server: a port and its hosts."""
+    """A port of a gateway, and the hosts that it serves there."""
 
     port: Port
+    """The port on which the gateway listens, and its protocol."""
     hosts: tuple[str, ...] = attrs.field(converter=full_names)
+    """The hosts to serve, such as ``shop.example.com``, ``*.example.com`` or ``*``. ``NAMESPACE/HOST`` accepts only the
+    VirtualServices of that namespace, and ``./HOST`` only those of the Gateway's."""
     bind: str = ""
+    """The local IP address on which to listen. The default is all addresses."""
     tls: ServerTLSSettings | None = None
+    """The TLS settings, which ``HTTPS`` and ``TLS`` ports need. An ``HTTP`` port can have only ``httpsRedirect``."""
     defaultEndpoint: str = ""
     name: str = ""
+    """A name for your own reference, which must be unique in this Gateway."""
 
     IRRELEVANT: ClassVar[Map[str, str]] = Map({"defaultEndpoint": "Istio never implemented it"})
 
 
 @attrs.frozen
 class Gateway:
-    """Servers for the gateway workloads that have the labels of ``selector``."""
+    """Opens ports of a gateway for hosts, with their certificates. VirtualServices then route the traffic."""
 
     servers: tuple[Server, ...] = ()
+    """The ports to open, each with its hosts."""
     selector: Labels = Map()
+    """The labels of the gateways that serve this resource, in any namespace, usually ``{istio: ingressgateway}``.
+    Without it, all gateways do."""
 
 
 class CaptureMode(StrEnum):
@@ -117,32 +166,46 @@ class CaptureMode(StrEnum):
 
 @attrs.frozen
 class SidecarPort(Port):
-    """The port of a listener. ``targetPort`` is an old field that nothing reads."""
+    """The port of a sidecar's listener, and its protocol.
+
+    An egress listener can also have the protocol ``HTTP_PROXY``, which accepts requests for all its hosts.
+    """
 
 
 @attrs.frozen
 class IstioIngressListener:
-    """An inbound port. The proxy forwards its requests to the application at ``defaultEndpoint``."""
+    """A port on which a sidecar accepts traffic for its application."""
 
     port: SidecarPort
+    """The workload's port to which callers connect, and its protocol."""
     bind: str = ""
+    """With ``captureMode: NONE``, the IP address on which to listen. The default is the workload's address."""
     captureMode: CaptureMode = CaptureMode.DEFAULT
+    """With ``NONE``, the sidecar opens this port itself. Otherwise the traffic arrives at its usual inbound port."""
     defaultEndpoint: str = ""
+    """The application's address: ``127.0.0.1:8080`` for loopback, or ``0.0.0.0:8080`` for the workload's IP. The
+    default is the listener's port, on the ``--upstream`` host or the address that the caller used."""
     tls: ServerTLSSettings | None = None
+    """Terminates TLS with your own certificate files, in mode ``SIMPLE`` or ``MUTUAL``. It applies only if a
+    PeerAuthentication sets ``DISABLE`` for the port."""
     connectionPool: ConnectionPoolSettings | None = None
+    """Limits the connections and requests to the application at this port, instead of ``inboundConnectionPool``."""
 
 
 @attrs.frozen
 class IstioEgressListener:
-    """``hosts`` have the form ``namespace/host``.
-
-    Without ``port``, the listener serves every port that no other listener names.
-    """
+    """The services that a workload can call, on one port or on all."""
 
     hosts: tuple[str, ...] = attrs.field(converter=full_names)
+    """The services and VirtualServices to use, as ``NAMESPACE/HOST``, where ``.`` is this namespace and ``*`` is any:
+    ``./*`` or ``billing/*``. An entry that starts with ``~`` excludes hosts, so ``~/*`` selects none."""
     port: SidecarPort | None = None
+    """Restricts the listener to this port. A listener without one covers all remaining ports, and must come last."""
     bind: str = ""
+    """The IP address of the listener. With ``captureMode: NONE``, the default is 127.0.0.1."""
     captureMode: CaptureMode = CaptureMode.DEFAULT
+    """With ``NONE``, the sidecar opens this port itself, and the application connects to it. Otherwise the traffic
+    arrives at its usual outbound port."""
 
 
 class OutboundTrafficPolicyMode(StrEnum):
@@ -154,26 +217,36 @@ class OutboundTrafficPolicyMode(StrEnum):
 
 @attrs.frozen
 class OutboundTrafficPolicy:
-    """What the proxy does with requests to unknown hosts."""
+    """What a sidecar does with calls to hosts that it does not know."""
 
     mode: OutboundTrafficPolicyMode = OutboundTrafficPolicyMode.REGISTRY_ONLY
+    """``REGISTRY_ONLY`` blocks these calls, and ``ALLOW_ANY`` forwards them."""
     egressProxy: Destination | None = None
+    """With ``ALLOW_ANY``, the service that gets these calls instead of their original destination. It needs a ``port``.
+    """
 
 
 @attrs.frozen
 class Sidecar:
-    """Without ``ingress``, all ports of the workload are served; without ``egress``, all exported services are visible."""
+    """Limits the services that sidecars know, blocks unknown hosts, or sets the ports on which sidecars listen."""
 
     workloadSelector: LabelsSelector | None = None
+    """The labels of the workloads in this namespace to which it applies. Without it, the resource is the default for
+    its namespace, or in the root namespace for the mesh."""
     ingress: tuple[IstioIngressListener, ...] = ()
+    """The only ports on which the sidecar accepts traffic. Without it, the sidecar serves all ports of the workload."""
     egress: tuple[IstioEgressListener, ...] = ()
+    """The services that the sidecar knows. Without it, it knows all that are exported to its namespace."""
     inboundConnectionPool: ConnectionPoolSettings | None = None
+    """Limits the connections and requests to the application. The default is the ``connectionPool`` of its service's
+    DestinationRule."""
     outboundTrafficPolicy: OutboundTrafficPolicy | None = None
+    """What the sidecar does with calls to unknown hosts. The default is MeshConfig's ``outboundTrafficPolicy``."""
 
 
 @attrs.frozen
 class ProxyImage:
-    """``imageType``: default, debug or distroless."""
+    """The variant of Istio's proxy image."""
 
     imageType: str = ""
 
@@ -182,14 +255,17 @@ class ProxyImage:
 
 @attrs.frozen
 class ProxyConfig:
-    """``concurrency`` applies to proxies that run with ``--workers auto``; absent or 0 means all available CPUs.
-
-    ``environmentVariables`` are ``proxyMetadata``.
-    """
+    """Changes the limits, log level and other settings of the proxies of a workload, a namespace or the mesh."""
 
     selector: WorkloadSelector | None = None
+    """The labels of the workloads in this namespace to which it applies. Without it, it applies to the whole namespace,
+    or in the root namespace to the mesh."""
     concurrency: Natural | None = None
+    """The number of worker processes of injected proxies, and of others with ``--workers auto``. 0 means one for each
+    available CPU, which is also the default with ``--workers auto``."""
     environmentVariables: Labels = Map()
+    """Variables for the proxies, such as ``MESHD_SIDECAR_LOG_LEVEL: debug``. They are merged into MeshConfig's
+    ``defaultConfig.proxyMetadata``."""
     image: ProxyImage | None = None
 
     IRRELEVANT: ClassVar[frozenset[str]] = frozenset({"image"})
