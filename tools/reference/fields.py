@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import json
 import re
 import types
 from collections.abc import Iterable, Mapping
 from enum import StrEnum
 from functools import cache
 from pathlib import Path
-from typing import Any, Union, get_args, get_origin
+from typing import Annotated, Any, Union, get_args, get_origin
 
 import attrs
 
@@ -125,6 +126,8 @@ def type_text(cls: Any) -> str:
     }
     if cls in named:
         return named[cls]
+    if origin is Annotated:
+        return type_text(get_args(cls)[0])
     if isinstance(cls, type) and issubclass(cls, StrEnum):
         return ", ".join(f"`{member}`" for member in cls)
     return link(cls) if cls in homes() else str(cls.__name__)
@@ -142,7 +145,7 @@ def default_text(field: Any) -> str:
     if isinstance(default, tuple):
         if any(attrs.has(type(each)) for each in default):
             return "an empty one"
-        return f"`[{', '.join(map(str, default))}]`"
+        return f"`{json.dumps(default)}`"
     if "Duration" in str(field.type):
         return f"`{format_duration(default)}`"
     return f"`{default}`"

@@ -26,64 +26,69 @@ spec:
         x-kubernetes-preserve-unknown-fields: true
         properties:
           spec:
-            description: The gateway sends requests for a Service over TLS and verifies the certificate of the server.
+            description: Makes gateways and sidecars call a service over TLS, and verify its certificate. The `tls` of a DestinationRule
+              takes precedence.
             type: object
             x-kubernetes-preserve-unknown-fields: true
             properties:
               targetRefs:
-                description: A Service or ServiceEntry in the namespace of the policy, or only its port with the name `sectionName`.
+                description: The Services or ServiceEntries in this namespace that expect TLS.
                 type: array
                 items:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
-                    group: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                    kind: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                    name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                    sectionName: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                    group: {description: 'The resource''s API group: `""` for a ConfigMap or Service.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                    kind: {description: The resource's kind., type: string, x-kubernetes-preserve-unknown-fields: true}
+                    name: {description: The resource's name., type: string, x-kubernetes-preserve-unknown-fields: true}
+                    sectionName: {description: 'The name of one of its ports. Without it, the policy applies to all ports.',
+                      type: string, x-kubernetes-preserve-unknown-fields: true}
                   required: [group, kind, name]
                 x-kubernetes-preserve-unknown-fields: true
               validation:
-                description: How to verify the certificate of a backend. It must contain `hostname`, which is also sent as
-                  SNI, or one of `subjectAltNames`.
+                description: How proxies verify the backend's certificate. Set `caCertificateRefs` or `wellKnownCACertificates`.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
                 properties:
-                  hostname: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                  hostname: {description: 'The server name (SNI) that proxies send. The certificate must have this name, unless
+                      you set `subjectAltNames`.', type: string, x-kubernetes-preserve-unknown-fields: true}
                   caCertificateRefs:
-                    description: A reference to an object of the same namespace.
+                    description: The ConfigMaps whose `ca.crt` has the CAs that verify the backend.
                     type: array
                     items:
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                       properties:
-                        group: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                        kind: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                        name: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                        group: {description: 'The resource''s API group: `""` for a ConfigMap or Service.', type: string,
+                          x-kubernetes-preserve-unknown-fields: true}
+                        kind: {description: The resource's kind., type: string, x-kubernetes-preserve-unknown-fields: true}
+                        name: {description: The resource's name., type: string, x-kubernetes-preserve-unknown-fields: true}
                       required: [group, kind, name]
                     x-kubernetes-preserve-unknown-fields: true
-                  wellKnownCACertificates: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                  wellKnownCACertificates: {description: '`System` verifies the backend with the system trust store.', type: string,
+                    x-kubernetes-preserve-unknown-fields: true}
                   subjectAltNames:
-                    description: One name in a certificate.
+                    description: The certificate must have one of these names, instead of `hostname`.
                     type: array
                     items:
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                       properties:
                         type:
+                          description: Selects which of the other two fields you set.
                           type: string
                           enum: [Hostname, URI]
                           x-kubernetes-preserve-unknown-fields: true
-                        hostname: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                        uri: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                        hostname: {description: 'A DNS name, such as `api.example.com`.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                        uri: {description: 'A URI, such as `spiffe://example.com/ns/shop/sa/api`.', type: string, x-kubernetes-preserve-unknown-fields: true}
                       required: [type]
                     x-kubernetes-preserve-unknown-fields: true
                 required: [hostname]
               options:
+                description: No effect. It concerns only Istio's own components or Kubernetes.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
                 additionalProperties: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                description: This field has no effect in a mesh.
             required: [targetRefs, validation]
           status: {type: object, x-kubernetes-preserve-unknown-fields: true}
     subresources: &id002

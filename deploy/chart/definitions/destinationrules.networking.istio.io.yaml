@@ -22,91 +22,106 @@ spec:
         x-kubernetes-preserve-unknown-fields: true
         properties:
           spec:
-            description: Settings that clients use for connections to `host`.
+            description: 'Sets how callers reach a host: its versions, load balancing, connection limits, outlier detection
+              and TLS.'
             type: object
             x-kubernetes-preserve-unknown-fields: true
             properties:
-              host: {type: string, x-kubernetes-preserve-unknown-fields: true}
+              host: {description: 'The name of a service, or a host of a ServiceEntry, which can be a wildcard. A short name
+                  such as `reviews` means a service of this namespace.', type: string, x-kubernetes-preserve-unknown-fields: true}
               trafficPolicy:
-                description: Settings of a host or subset. Each block of a subset replaces the whole block of the host.
+                description: The settings for all traffic to the host.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
                 properties:
                   loadBalancer:
-                    description: 'How to choose an endpoint: `simple`, `consistentHash` or `backendUtilization`, and the preferred
-                      locality.'
+                    description: How a proxy chooses an endpoint. Set at most one of `simple`, `consistentHash` and `backendUtilization`.
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                     properties:
                       simple:
+                        description: The algorithm. The default, `LEAST_REQUEST` (formerly `LEAST_CONN`), picks the less busy
+                          of two random endpoints, and `PASSTHROUGH` connects to the address that the client called.
                         type: string
                         enum: [UNSPECIFIED, LEAST_CONN, RANDOM, PASSTHROUGH, ROUND_ROBIN, LEAST_REQUEST]
                         x-kubernetes-preserve-unknown-fields: true
                       consistentHash:
-                        description: The hashed value (exactly one) and the algorithm (at most one). `minimumRingSize` is
-                          the old form of the field in RingHash. Without `--envoy`, a ring has at most 262,144 points.
+                        description: Sends requests with the same header, cookie, query parameter or client address to the
+                          same endpoint.
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
                         properties:
-                          httpHeaderName: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                          httpHeaderName: {description: 'Hashes the value of this header, such as `x-user`.', type: string,
+                            x-kubernetes-preserve-unknown-fields: true, nullable: true}
                           httpCookie:
-                            description: '`ConsistentHashLB.HTTPCookie`. With a `ttl`, the proxy creates the cookie if the
-                              client sends none; 0 means a session cookie.'
+                            description: Hashes the value of a cookie.
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             properties:
-                              name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                              path: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                              ttl: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
-                                  .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
+                              name: {description: The cookie's name., type: string, x-kubernetes-preserve-unknown-fields: true}
+                              path: {description: 'The `Path` of the cookie that the proxy creates, such as `/`.', type: string,
+                                x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                              ttl: {description: 'Makes the proxy create the cookie, with this lifetime, if the client sends
+                                  none. `0s` creates a session cookie. A duration, such as 2s, 100ms or 1h30m.', type: string,
+                                pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
                                 nullable: true}
                               attributes:
-                                description: '`HTTPCookie.Attribute`: an additional attribute of a cookie that the proxy creates.'
+                                description: Further attributes of the cookie that the proxy creates.
                                 type: array
                                 items:
                                   type: object
                                   x-kubernetes-preserve-unknown-fields: true
                                   properties:
-                                    name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                                    value: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                                    name: {description: 'The attribute''s name, such as `SameSite` or `Secure`.', type: string,
+                                      x-kubernetes-preserve-unknown-fields: true}
+                                    value: {description: 'Its value, such as `Lax`. Leave it out for an attribute that has
+                                        none.', type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                                   required: [name]
                                 x-kubernetes-preserve-unknown-fields: true
                                 nullable: true
                             required: [name]
                             nullable: true
-                          useSourceIp: {type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                          httpQueryParameterName: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                          useSourceIp: {description: 'With `true`, hashes the client''s IP address. This is the only choice
+                              for TCP.', type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                          httpQueryParameterName: {description: Hashes the value of this query parameter., type: string, x-kubernetes-preserve-unknown-fields: true,
+                            nullable: true}
                           ringHash:
-                            description: '`ConsistentHashLB.RingHash`; Istio''s default size is 1024.'
+                            description: Hashes onto a ring, which is the default algorithm.
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             properties:
-                              minimumRingSize: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, nullable: true}
+                              minimumRingSize: {description: 'The minimum number of points on the ring, by default 1024; more
+                                  points spread the load more evenly. Without `--envoy`, a ring has at most 262,144.', type: integer,
+                                x-kubernetes-preserve-unknown-fields: true, minimum: 0, nullable: true}
                             nullable: true
                           maglev:
-                            description: '`ConsistentHashLB.MagLev`; the size must be a prime, Istio''s default is 65537.'
+                            description: Hashes with a Maglev table instead of a ring.
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             properties:
-                              tableSize: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, nullable: true}
+                              tableSize: {description: 'The number of entries in the table, which must be a prime. The default
+                                  is 65537.', type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, nullable: true}
                             nullable: true
-                          minimumRingSize: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, nullable: true}
+                          minimumRingSize: {description: The old form of `ringHash.minimumRingSize`., type: integer, x-kubernetes-preserve-unknown-fields: true,
+                            minimum: 0, nullable: true}
                         nullable: true
                       localityLbSetting:
-                        description: Either `distribute` or the other fields. All fields except `distribute` need outlier
-                          detection.
+                        description: Makes callers prefer the endpoints in their own subzone, zone and region.
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
                         properties:
                           distribute:
-                            description: '`LocalityLoadBalancerSetting.Distribute`: shares in percent, by locality.'
+                            description: 'Instead of the failover fields: fixed shares of traffic for each locality.'
                             type: array
                             items:
                               type: object
                               x-kubernetes-preserve-unknown-fields: true
                               properties:
-                                from: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                                from: {description: 'The callers'' locality, as `region/zone/subzone`. It can end with `*`,
+                                    as in `europe/*`.', type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                                 to:
+                                  description: 'The percentage for each locality, as in `{europe/a: 80, europe/b: 20}`, with
+                                    a sum of 100. Other localities get no traffic.'
                                   type: object
                                   x-kubernetes-preserve-unknown-fields: true
                                   additionalProperties: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0,
@@ -115,83 +130,103 @@ spec:
                             x-kubernetes-preserve-unknown-fields: true
                             nullable: true
                           failover:
-                            description: The region that gets the traffic if the endpoints of another region are unhealthy.
+                            description: The next region for the callers of each region. Without it, all other regions are
+                              equal.
                             type: array
                             items:
                               type: object
                               x-kubernetes-preserve-unknown-fields: true
                               properties:
-                                from: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                                to: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                                from: {description: The callers' region., type: string, x-kubernetes-preserve-unknown-fields: true,
+                                  nullable: true}
+                                to: {description: The region that they try next., type: string, x-kubernetes-preserve-unknown-fields: true,
+                                  nullable: true}
                             x-kubernetes-preserve-unknown-fields: true
                             nullable: true
                           failoverPriority:
+                            description: Labels that an endpoint should share with the caller, the most important first. `KEY=VALUE`
+                              prefers a fixed value, as in `role=main`.
                             type: array
                             items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                             x-kubernetes-preserve-unknown-fields: true
                             nullable: true
-                          enabled: {type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                        nullable: true
-                      zoneAwareLbSetting:
-                        description: Prefer endpoints of the same zone as long as they have capacity; without `minClusterSize`
-                          the minimum is 6.
-                        type: object
-                        x-kubernetes-preserve-unknown-fields: true
-                        properties:
-                          enabled: {type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                          failover:
-                            description: The region that gets the traffic if the endpoints of another region are unhealthy.
-                            type: array
-                            items:
-                              type: object
-                              x-kubernetes-preserve-unknown-fields: true
-                              properties:
-                                from: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                                to: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                            x-kubernetes-preserve-unknown-fields: true
-                            nullable: true
-                          failoverPriority:
-                            type: array
-                            items: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                            x-kubernetes-preserve-unknown-fields: true
-                            nullable: true
-                          minClusterSize: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295,
+                          enabled: {description: 'With `false`, callers ignore localities.', type: boolean, x-kubernetes-preserve-unknown-fields: true,
                             nullable: true}
                         nullable: true
-                      warmupDurationSecs: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
-                          .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
-                        nullable: true}
-                      warmup:
-                        description: Slow start of a new endpoint; by default it begins with 10 percent, and aggression is
-                          1.
+                      zoneAwareLbSetting:
+                        description: 'Instead of `localityLbSetting`: keeps requests in the caller''s zone, as far as all
+                          endpoints still get the same load.'
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
                         properties:
-                          duration: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
-                              .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true}
-                          minimumPercent: {type: number, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                          aggression: {type: number, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                          enabled: {description: 'With `false`, callers ignore localities.', type: boolean, x-kubernetes-preserve-unknown-fields: true,
+                            nullable: true}
+                          failover:
+                            description: The next region for the callers of each region. Without it, all other regions are
+                              equal.
+                            type: array
+                            items:
+                              type: object
+                              x-kubernetes-preserve-unknown-fields: true
+                              properties:
+                                from: {description: The callers' region., type: string, x-kubernetes-preserve-unknown-fields: true,
+                                  nullable: true}
+                                to: {description: The region that they try next., type: string, x-kubernetes-preserve-unknown-fields: true,
+                                  nullable: true}
+                            x-kubernetes-preserve-unknown-fields: true
+                            nullable: true
+                          failoverPriority:
+                            description: Labels that an endpoint should share with the caller, the most important first. You
+                              cannot list those for the region or zone.
+                            type: array
+                            items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                            x-kubernetes-preserve-unknown-fields: true
+                            nullable: true
+                          minClusterSize: {description: Callers ignore zones while the service has fewer healthy endpoints
+                              than this. The default is 6., type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0,
+                            maximum: 4294967295, nullable: true}
+                        nullable: true
+                      warmupDurationSecs: {description: 'The old form of `warmup.duration`, such as `60s`. A duration, such
+                          as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5\
+                          s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                      warmup:
+                        description: Raises a new endpoint's share of the traffic gradually (slow start).
+                        type: object
+                        x-kubernetes-preserve-unknown-fields: true
+                        properties:
+                          duration: {description: 'The time until the endpoint gets its full share, such as `1m`. A duration,
+                              such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5\
+                              s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true}
+                          minimumPercent: {description: The percentage of its full share with which it starts. The default
+                              is 10., type: number, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                          aggression: {description: 'The shape of the increase: the default of 1 is linear, and with a higher
+                              value, the share grows faster at first.', type: number, x-kubernetes-preserve-unknown-fields: true,
+                            nullable: true}
                         required: [duration]
                         nullable: true
                       backendUtilization:
-                        description: '`LoadBalancerSettings.BackendUtilizationLB`: endpoints that report a higher utilization
-                          get fewer requests. The defaults are 10 s, 3 min, 1 s and 0 percent. Without metric names, only
-                          standard metrics count.'
+                        description: Sends fewer requests to endpoints that report a high load in the header `endpoint-load-metrics`.
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
                         properties:
-                          weightStabilizationPeriod: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string,
-                            pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
-                            nullable: true}
-                          weightExpirationPeriod: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
+                          weightStabilizationPeriod: {description: 'How long an endpoint must have sent reports before they
+                              count. The default is 10 s. A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
                               .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
                             nullable: true}
-                          weightUpdatePeriod: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
+                          weightExpirationPeriod: {description: 'How long an endpoint''s last report counts. The default is
+                              3 minutes. A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
                               .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
                             nullable: true}
-                          errorUtilizationPenaltyPercent: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0,
-                            maximum: 4294967295, nullable: true}
+                          weightUpdatePeriod: {description: 'How often the proxy recalculates the weights. The default is
+                              1 s, and the minimum 100 ms. A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
+                              .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
+                            nullable: true}
+                          errorUtilizationPenaltyPercent: {description: 'How much reported errors add to the load. With 100,
+                              an endpoint that fails a tenth of its requests counts as 0.1 busier.', type: integer, x-kubernetes-preserve-unknown-fields: true,
+                            minimum: 0, maximum: 4294967295, nullable: true}
                           metricNamesForComputingUtilization:
+                            description: The metrics whose highest value is the load if a report has no `application_utilization`.
+                              Without them, only the standard metrics count.
                             type: array
                             items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                             x-kubernetes-preserve-unknown-fields: true
@@ -199,230 +234,285 @@ spec:
                         nullable: true
                     nullable: true
                   connectionPool:
-                    description: Limits and timeouts of the connections to a host.
+                    description: Limits and timeouts of connections and requests (a circuit breaker).
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                     properties:
                       tcp:
-                        description: '`ConnectionPoolSettings.TCPSettings`. Absent values are Istio''s defaults; they apply
-                          to each proxy.'
+                        description: Limits and timeouts for all connections, including those that carry HTTP.
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
                         properties:
-                          maxConnections: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
-                            maximum: 2147483647, nullable: true}
-                          connectTimeout: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
+                          maxConnections: {description: 'The maximum number of connections, by default unlimited. At the limit,
+                              HTTP requests wait, and TCP connections are rejected.', type: integer, x-kubernetes-preserve-unknown-fields: true,
+                            minimum: -2147483648, maximum: 2147483647, nullable: true}
+                          connectTimeout: {description: 'The time limit for connecting. The default is MeshConfig''s `connectTimeout`,
+                              which is 10 s. A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
                               .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
                             nullable: true}
                           tcpKeepalive:
-                            description: '`TCPSettings.TcpKeepalive`. Absent values come from MeshConfig, then from the proxy:
-                              3 probes, after 60 s, every 10 s.'
+                            description: TCP keepalive probes, which detect dead connections and keep idle ones open in firewalls.
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             properties:
-                              probes: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295,
-                                nullable: true}
-                              time: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
+                              probes: {description: The number of unanswered probes after which the connection is closed.
+                                  The default is 3., type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0,
+                                maximum: 4294967295, nullable: true}
+                              time: {description: 'How long a connection is idle before the first probe. The default is 60
+                                  s. A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
                                   .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
                                 nullable: true}
-                              interval: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
-                                  .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
-                                nullable: true}
+                              interval: {description: 'The time between two probes. The default is 10 s. A duration, such
+                                  as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5\
+                                  s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true, nullable: true}
                             nullable: true
-                          maxConnectionDuration: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
+                          maxConnectionDuration: {description: 'The age at which the proxy ends a connection, such as `30m`.
+                              By default, there is no limit. A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
                               .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
                             nullable: true}
-                          idleTimeout: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
-                              .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
-                            nullable: true}
+                          idleTimeout: {description: 'Closes a connection after this time without data; `0s` means never.
+                              The default is one hour, but TCP connections between sidecars then stay open. A duration, such
+                              as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5\
+                              s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true, nullable: true}
                         nullable: true
                       http:
-                        description: '`ConnectionPoolSettings.HTTPSettings`.'
+                        description: Limits and protocol settings for HTTP requests.
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
                         properties:
-                          http1MaxPendingRequests: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
+                          http1MaxPendingRequests: {description: 'The maximum number of requests that wait for a connection,
+                              in any HTTP version; further ones get 503. The default is unlimited.', type: integer, x-kubernetes-preserve-unknown-fields: true,
+                            minimum: -2147483648, maximum: 2147483647, nullable: true}
+                          http2MaxRequests: {description: 'The maximum number of active requests, in any HTTP version; further
+                              ones get 503. The default is unlimited.', type: integer, x-kubernetes-preserve-unknown-fields: true,
+                            minimum: -2147483648, maximum: 2147483647, nullable: true}
+                          maxRequestsPerConnection: {description: 'Closes a connection after this number of requests, so 1
+                              turns reuse off. The default is unlimited.', type: integer, x-kubernetes-preserve-unknown-fields: true,
+                            minimum: -2147483648, maximum: 2147483647, nullable: true}
+                          maxRetries: {description: The maximum number of retries that are active at the same time. The default
+                              is unlimited., type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
                             maximum: 2147483647, nullable: true}
-                          http2MaxRequests: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
-                            maximum: 2147483647, nullable: true}
-                          maxRequestsPerConnection: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
-                            maximum: 2147483647, nullable: true}
-                          maxRetries: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648, maximum: 2147483647,
-                            nullable: true}
-                          idleTimeout: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
-                              .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
-                            nullable: true}
+                          idleTimeout: {description: 'Closes a connection after this time without requests; `0s` means never.
+                              The default is `tcp.idleTimeout`, or else one hour. A duration, such as 2s, 100ms or 1h30m.',
+                            type: string, pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$",
+                            x-kubernetes-preserve-unknown-fields: true, nullable: true}
                           h2UpgradePolicy:
+                            description: With `UPGRADE`, the proxy sends HTTP/1.1 requests to the host over HTTP/2. `DEFAULT`
+                              follows MeshConfig's `h2UpgradePolicy`.
                             type: string
                             enum: [DEFAULT, DO_NOT_UPGRADE, UPGRADE]
                             x-kubernetes-preserve-unknown-fields: true
-                          useClientProtocol: {type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                          maxConcurrentStreams: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
-                            maximum: 2147483647, nullable: true}
+                          useClientProtocol: {description: Forwards each request in the HTTP version that the client used.,
+                            type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                          maxConcurrentStreams: {description: The maximum number of concurrent requests on one HTTP/2 connection.
+                              The default is the server's limit., type: integer, x-kubernetes-preserve-unknown-fields: true,
+                            minimum: -2147483648, maximum: 2147483647, nullable: true}
                           http2KeepAlive:
-                            description: '`HTTPSettings.ConnectionKeepalive`: HTTP/2 pings.'
+                            description: Pings that detect dead HTTP/2 connections. The proxy sends them only if you set both
+                              fields.
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             properties:
-                              interval: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
-                                  .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
-                                nullable: true}
-                              timeout: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
+                              interval: {description: 'The time between two pings, such as `30s`. A duration, such as 2s,
+                                  100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5\
+                                  s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                              timeout: {description: 'How long the proxy waits for the reply before it closes the connection,
+                                  such as `5s`. A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
                                   .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
                                 nullable: true}
                             nullable: true
                         nullable: true
                     nullable: true
                   outlierDetection:
-                    description: 'When to eject an endpoint for some time. An empty block (`{}`) enables outlier detection
-                      with Istio''s defaults: 5 consecutive errors, checked every 10 s, ejected for 30 s times the number
-                      of ejections, at most 10 % of the endpoints.'
+                    description: Temporarily stops using (ejects) an endpoint after consecutive errors. `{}` turns it on with
+                      the defaults.
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                     properties:
-                      consecutiveErrors: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
-                        maximum: 2147483647, nullable: true}
-                      splitExternalLocalOriginErrors: {type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                      consecutiveLocalOriginFailures: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0,
-                        maximum: 4294967295, nullable: true}
-                      consecutiveGatewayErrors: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295,
+                      consecutiveErrors: {description: The old name of `consecutiveGatewayErrors`. It is ignored if you set
+                          that field or `consecutive5xxErrors`., type: integer, x-kubernetes-preserve-unknown-fields: true,
+                        minimum: -2147483648, maximum: 2147483647, nullable: true}
+                      splitExternalLocalOriginErrors: {description: 'Counts connection failures and timeouts separately from
+                          error responses, in `consecutiveLocalOriginFailures`.', type: boolean, x-kubernetes-preserve-unknown-fields: true,
                         nullable: true}
-                      consecutive5xxErrors: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295,
-                        nullable: true}
-                      interval: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
+                      consecutiveLocalOriginFailures: {description: 'With `splitExternalLocalOriginErrors`, the number of
+                          consecutive connection failures and timeouts that eject an endpoint. The default is 5.', type: integer,
+                        x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295, nullable: true}
+                      consecutiveGatewayErrors: {description: 'The number of consecutive 502, 503, 504 or missing responses
+                          that eject an endpoint. By default, this check is off.', type: integer, x-kubernetes-preserve-unknown-fields: true,
+                        minimum: 0, maximum: 4294967295, nullable: true}
+                      consecutive5xxErrors: {description: 'The number of consecutive 5xx or missing responses that eject an
+                          endpoint. The default is 5, and 0 turns this check off.', type: integer, x-kubernetes-preserve-unknown-fields: true,
+                        minimum: 0, maximum: 4294967295, nullable: true}
+                      interval: {description: 'How often the proxy checks whether ejected endpoints may return. The default
+                          is 10 s. A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
                           .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
                         nullable: true}
-                      baseEjectionTime: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
-                          .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
+                      baseEjectionTime: {description: 'The length of the first ejection, by default 30 s. Each further one
+                          lasts longer by this time, up to five minutes. A duration, such as 2s, 100ms or 1h30m.', type: string,
+                        pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
                         nullable: true}
-                      maxEjectionPercent: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
-                        maximum: 2147483647, nullable: true}
-                      minHealthPercent: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
-                        maximum: 2147483647, nullable: true}
+                      maxEjectionPercent: {description: The maximum percentage of endpoints that are ejected at once. The
+                          default of 10 ejects none in a service with fewer than ten., type: integer, x-kubernetes-preserve-unknown-fields: true,
+                        minimum: -2147483648, maximum: 2147483647, nullable: true}
+                      minHealthPercent: {description: 'While a smaller percentage of the endpoints is healthy, all get traffic
+                          again. The default of 0 turns this off.', type: integer, x-kubernetes-preserve-unknown-fields: true,
+                        minimum: -2147483648, maximum: 2147483647, nullable: true}
                       outlierDetectionHttpErrorCodes:
+                        description: The HTTP statuses that count as errors, instead of all from 500.
                         type: array
                         items: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295}
                         x-kubernetes-preserve-unknown-fields: true
                         nullable: true
-                      failurePercentageThreshold: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0,
-                        maximum: 4294967295, nullable: true, description: 'meshd does not support this field yet: it has no
-                          effect.'}
+                      failurePercentageThreshold: {description: 'Not supported. meshd ignores it, with a warning.', type: integer,
+                        x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295, nullable: true}
                     nullable: true
                   tls:
-                    description: TLS to a host. If this block is present, automatic mTLS is off.
+                    description: TLS to the host, which replaces automatic mutual TLS. Without it, proxies use mutual TLS
+                      with the endpoints that support it.
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                     properties:
                       mode:
+                        description: '`DISABLE` sends plaintext, `SIMPLE` uses TLS, and `MUTUAL` also sends your client certificate.
+                          `ISTIO_MUTUAL` uses the mesh''s mutual TLS.'
                         type: string
                         enum: [DISABLE, SIMPLE, MUTUAL, ISTIO_MUTUAL]
                         x-kubernetes-preserve-unknown-fields: true
-                      clientCertificate: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                      privateKey: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                      caCertificates: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                      credentialName: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                      caCertCredentialName: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                      clientCertificate: {description: 'For `MUTUAL`, the PEM file with the client certificate.', type: string,
+                        x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                      privateKey: {description: 'For `MUTUAL`, the PEM file with the client certificate''s key.', type: string,
+                        x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                      caCertificates: {description: The PEM file with the CAs that verify the server. The default is the system
+                          trust store., type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                      credentialName: {description: 'Instead of files: a Secret in the proxy''s namespace with `ca.crt`, and
+                          for `MUTUAL` also `tls.crt` and `tls.key`. Sidecars use it only if the DestinationRule has a `workloadSelector`.',
+                        type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                      caCertCredentialName: {description: A Secret whose `ca.crt` verifies the server. It takes precedence
+                          over `caCertificates` and `credentialName`., type: string, x-kubernetes-preserve-unknown-fields: true,
+                        nullable: true}
                       subjectAltNames:
+                        description: The server's certificate must have one of these names. The default is the ServiceEntry's
+                          `subjectAltNames`, or else the server name or the service's host.
                         type: array
                         items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                         x-kubernetes-preserve-unknown-fields: true
                         nullable: true
-                      sni: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                      insecureSkipVerify: {type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                      caCrl: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                      sni: {description: 'The server name (SNI) that the proxy sends. For `SIMPLE` and `MUTUAL`, the default
+                          is the request''s host, or for TCP the service''s.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                        nullable: true}
+                      insecureSkipVerify: {description: 'With `true`, the proxy accepts any server certificate, so an attacker
+                          can impersonate the server.', type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                      caCrl: {description: A PEM file with revocation lists. Each CA in the server's chain then needs a current
+                          list., type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                     nullable: true
                   portLevelSettings:
-                    description: '`TrafficPolicy.PortTrafficPolicy`: replaces the whole policy above it for one port.'
+                    description: Different settings for single ports.
                     type: array
                     items:
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                       properties:
                         port:
-                          description: '`port: {number: N}`.'
+                          description: 'The service''s port, as in `{number: 443}`.'
                           type: object
                           x-kubernetes-preserve-unknown-fields: true
                           properties:
-                            number: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295,
-                              nullable: true}
+                            number: {description: 'The service''s port, not that of its workloads.', type: integer, x-kubernetes-preserve-unknown-fields: true,
+                              minimum: 0, maximum: 4294967295, nullable: true}
                           nullable: true
                         loadBalancer:
-                          description: 'How to choose an endpoint: `simple`, `consistentHash` or `backendUtilization`, and
-                            the preferred locality.'
+                          description: How a proxy chooses an endpoint. Set at most one of `simple`, `consistentHash` and
+                            `backendUtilization`.
                           type: object
                           x-kubernetes-preserve-unknown-fields: true
                           properties:
                             simple:
+                              description: The algorithm. The default, `LEAST_REQUEST` (formerly `LEAST_CONN`), picks the
+                                less busy of two random endpoints, and `PASSTHROUGH` connects to the address that the client
+                                called.
                               type: string
                               enum: [UNSPECIFIED, LEAST_CONN, RANDOM, PASSTHROUGH, ROUND_ROBIN, LEAST_REQUEST]
                               x-kubernetes-preserve-unknown-fields: true
                             consistentHash:
-                              description: The hashed value (exactly one) and the algorithm (at most one). `minimumRingSize`
-                                is the old form of the field in RingHash. Without `--envoy`, a ring has at most 262,144 points.
+                              description: Sends requests with the same header, cookie, query parameter or client address
+                                to the same endpoint.
                               type: object
                               x-kubernetes-preserve-unknown-fields: true
                               properties:
-                                httpHeaderName: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                                httpHeaderName: {description: 'Hashes the value of this header, such as `x-user`.', type: string,
+                                  x-kubernetes-preserve-unknown-fields: true, nullable: true}
                                 httpCookie:
-                                  description: '`ConsistentHashLB.HTTPCookie`. With a `ttl`, the proxy creates the cookie
-                                    if the client sends none; 0 means a session cookie.'
+                                  description: Hashes the value of a cookie.
                                   type: object
                                   x-kubernetes-preserve-unknown-fields: true
                                   properties:
-                                    name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                                    path: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                                    ttl: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
-                                        .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
-                                      nullable: true}
+                                    name: {description: The cookie's name., type: string, x-kubernetes-preserve-unknown-fields: true}
+                                    path: {description: 'The `Path` of the cookie that the proxy creates, such as `/`.', type: string,
+                                      x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                                    ttl: {description: 'Makes the proxy create the cookie, with this lifetime, if the client
+                                        sends none. `0s` creates a session cookie. A duration, such as 2s, 100ms or 1h30m.',
+                                      type: string, pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BC\
+                                        s|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true, nullable: true}
                                     attributes:
-                                      description: '`HTTPCookie.Attribute`: an additional attribute of a cookie that the proxy
-                                        creates.'
+                                      description: Further attributes of the cookie that the proxy creates.
                                       type: array
                                       items:
                                         type: object
                                         x-kubernetes-preserve-unknown-fields: true
                                         properties:
-                                          name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                                          value: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                                          name: {description: 'The attribute''s name, such as `SameSite` or `Secure`.', type: string,
+                                            x-kubernetes-preserve-unknown-fields: true}
+                                          value: {description: 'Its value, such as `Lax`. Leave it out for an attribute that
+                                              has none.', type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                                         required: [name]
                                       x-kubernetes-preserve-unknown-fields: true
                                       nullable: true
                                   required: [name]
                                   nullable: true
-                                useSourceIp: {type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                                httpQueryParameterName: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                                useSourceIp: {description: 'With `true`, hashes the client''s IP address. This is the only
+                                    choice for TCP.', type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                                httpQueryParameterName: {description: Hashes the value of this query parameter., type: string,
+                                  x-kubernetes-preserve-unknown-fields: true, nullable: true}
                                 ringHash:
-                                  description: '`ConsistentHashLB.RingHash`; Istio''s default size is 1024.'
+                                  description: Hashes onto a ring, which is the default algorithm.
                                   type: object
                                   x-kubernetes-preserve-unknown-fields: true
                                   properties:
-                                    minimumRingSize: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0,
-                                      nullable: true}
+                                    minimumRingSize: {description: 'The minimum number of points on the ring, by default 1024;
+                                        more points spread the load more evenly. Without `--envoy`, a ring has at most 262,144.',
+                                      type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, nullable: true}
                                   nullable: true
                                 maglev:
-                                  description: '`ConsistentHashLB.MagLev`; the size must be a prime, Istio''s default is 65537.'
+                                  description: Hashes with a Maglev table instead of a ring.
                                   type: object
                                   x-kubernetes-preserve-unknown-fields: true
                                   properties:
-                                    tableSize: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, nullable: true}
+                                    tableSize: {description: 'The number of entries in the table, which must be a prime. The
+                                        default is 65537.', type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0,
+                                      nullable: true}
                                   nullable: true
-                                minimumRingSize: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, nullable: true}
+                                minimumRingSize: {description: The old form of `ringHash.minimumRingSize`., type: integer,
+                                  x-kubernetes-preserve-unknown-fields: true, minimum: 0, nullable: true}
                               nullable: true
                             localityLbSetting:
-                              description: Either `distribute` or the other fields. All fields except `distribute` need outlier
-                                detection.
+                              description: Makes callers prefer the endpoints in their own subzone, zone and region.
                               type: object
                               x-kubernetes-preserve-unknown-fields: true
                               properties:
                                 distribute:
-                                  description: '`LocalityLoadBalancerSetting.Distribute`: shares in percent, by locality.'
+                                  description: 'Instead of the failover fields: fixed shares of traffic for each locality.'
                                   type: array
                                   items:
                                     type: object
                                     x-kubernetes-preserve-unknown-fields: true
                                     properties:
-                                      from: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                                      from: {description: 'The callers'' locality, as `region/zone/subzone`. It can end with
+                                          `*`, as in `europe/*`.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                                        nullable: true}
                                       to:
+                                        description: 'The percentage for each locality, as in `{europe/a: 80, europe/b: 20}`,
+                                          with a sum of 100. Other localities get no traffic.'
                                         type: object
                                         x-kubernetes-preserve-unknown-fields: true
                                         additionalProperties: {type: integer, x-kubernetes-preserve-unknown-fields: true,
@@ -431,83 +521,103 @@ spec:
                                   x-kubernetes-preserve-unknown-fields: true
                                   nullable: true
                                 failover:
-                                  description: The region that gets the traffic if the endpoints of another region are unhealthy.
+                                  description: The next region for the callers of each region. Without it, all other regions
+                                    are equal.
                                   type: array
                                   items:
                                     type: object
                                     x-kubernetes-preserve-unknown-fields: true
                                     properties:
-                                      from: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                                      to: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                                      from: {description: The callers' region., type: string, x-kubernetes-preserve-unknown-fields: true,
+                                        nullable: true}
+                                      to: {description: The region that they try next., type: string, x-kubernetes-preserve-unknown-fields: true,
+                                        nullable: true}
                                   x-kubernetes-preserve-unknown-fields: true
                                   nullable: true
                                 failoverPriority:
+                                  description: Labels that an endpoint should share with the caller, the most important first.
+                                    `KEY=VALUE` prefers a fixed value, as in `role=main`.
                                   type: array
                                   items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                   x-kubernetes-preserve-unknown-fields: true
                                   nullable: true
-                                enabled: {type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                              nullable: true
-                            zoneAwareLbSetting:
-                              description: Prefer endpoints of the same zone as long as they have capacity; without `minClusterSize`
-                                the minimum is 6.
-                              type: object
-                              x-kubernetes-preserve-unknown-fields: true
-                              properties:
-                                enabled: {type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                                failover:
-                                  description: The region that gets the traffic if the endpoints of another region are unhealthy.
-                                  type: array
-                                  items:
-                                    type: object
-                                    x-kubernetes-preserve-unknown-fields: true
-                                    properties:
-                                      from: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                                      to: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                                  x-kubernetes-preserve-unknown-fields: true
-                                  nullable: true
-                                failoverPriority:
-                                  type: array
-                                  items: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                                  x-kubernetes-preserve-unknown-fields: true
-                                  nullable: true
-                                minClusterSize: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295,
+                                enabled: {description: 'With `false`, callers ignore localities.', type: boolean, x-kubernetes-preserve-unknown-fields: true,
                                   nullable: true}
                               nullable: true
-                            warmupDurationSecs: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
-                                .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
-                              nullable: true}
-                            warmup:
-                              description: Slow start of a new endpoint; by default it begins with 10 percent, and aggression
-                                is 1.
+                            zoneAwareLbSetting:
+                              description: 'Instead of `localityLbSetting`: keeps requests in the caller''s zone, as far as
+                                all endpoints still get the same load.'
                               type: object
                               x-kubernetes-preserve-unknown-fields: true
                               properties:
-                                duration: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
+                                enabled: {description: 'With `false`, callers ignore localities.', type: boolean, x-kubernetes-preserve-unknown-fields: true,
+                                  nullable: true}
+                                failover:
+                                  description: The next region for the callers of each region. Without it, all other regions
+                                    are equal.
+                                  type: array
+                                  items:
+                                    type: object
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    properties:
+                                      from: {description: The callers' region., type: string, x-kubernetes-preserve-unknown-fields: true,
+                                        nullable: true}
+                                      to: {description: The region that they try next., type: string, x-kubernetes-preserve-unknown-fields: true,
+                                        nullable: true}
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  nullable: true
+                                failoverPriority:
+                                  description: Labels that an endpoint should share with the caller, the most important first.
+                                    You cannot list those for the region or zone.
+                                  type: array
+                                  items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  nullable: true
+                                minClusterSize: {description: Callers ignore zones while the service has fewer healthy endpoints
+                                    than this. The default is 6., type: integer, x-kubernetes-preserve-unknown-fields: true,
+                                  minimum: 0, maximum: 4294967295, nullable: true}
+                              nullable: true
+                            warmupDurationSecs: {description: 'The old form of `warmup.duration`, such as `60s`. A duration,
+                                such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5\
+                                s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                            warmup:
+                              description: Raises a new endpoint's share of the traffic gradually (slow start).
+                              type: object
+                              x-kubernetes-preserve-unknown-fields: true
+                              properties:
+                                duration: {description: 'The time until the endpoint gets its full share, such as `1m`. A
+                                    duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
                                     .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true}
-                                minimumPercent: {type: number, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                                aggression: {type: number, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                                minimumPercent: {description: The percentage of its full share with which it starts. The default
+                                    is 10., type: number, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                                aggression: {description: 'The shape of the increase: the default of 1 is linear, and with
+                                    a higher value, the share grows faster at first.', type: number, x-kubernetes-preserve-unknown-fields: true,
+                                  nullable: true}
                               required: [duration]
                               nullable: true
                             backendUtilization:
-                              description: '`LoadBalancerSettings.BackendUtilizationLB`: endpoints that report a higher utilization
-                                get fewer requests. The defaults are 10 s, 3 min, 1 s and 0 percent. Without metric names,
-                                only standard metrics count.'
+                              description: Sends fewer requests to endpoints that report a high load in the header `endpoint-load-metrics`.
                               type: object
                               x-kubernetes-preserve-unknown-fields: true
                               properties:
-                                weightStabilizationPeriod: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string,
+                                weightStabilizationPeriod: {description: 'How long an endpoint must have sent reports before
+                                    they count. The default is 10 s. A duration, such as 2s, 100ms or 1h30m.', type: string,
                                   pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
                                   nullable: true}
-                                weightExpirationPeriod: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string,
+                                weightExpirationPeriod: {description: 'How long an endpoint''s last report counts. The default
+                                    is 3 minutes. A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
+                                    .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
+                                  nullable: true}
+                                weightUpdatePeriod: {description: 'How often the proxy recalculates the weights. The default
+                                    is 1 s, and the minimum 100 ms. A duration, such as 2s, 100ms or 1h30m.', type: string,
                                   pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
                                   nullable: true}
-                                weightUpdatePeriod: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string,
-                                  pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
-                                  nullable: true}
-                                errorUtilizationPenaltyPercent: {type: integer, x-kubernetes-preserve-unknown-fields: true,
-                                  minimum: 0, maximum: 4294967295, nullable: true}
+                                errorUtilizationPenaltyPercent: {description: 'How much reported errors add to the load. With
+                                    100, an endpoint that fails a tenth of its requests counts as 0.1 busier.', type: integer,
+                                  x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295, nullable: true}
                                 metricNamesForComputingUtilization:
+                                  description: The metrics whose highest value is the load if a report has no `application_utilization`.
+                                    Without them, only the standard metrics count.
                                   type: array
                                   items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                   x-kubernetes-preserve-unknown-fields: true
@@ -515,270 +625,339 @@ spec:
                               nullable: true
                           nullable: true
                         connectionPool:
-                          description: Limits and timeouts of the connections to a host.
+                          description: Limits and timeouts of connections and requests (a circuit breaker).
                           type: object
                           x-kubernetes-preserve-unknown-fields: true
                           properties:
                             tcp:
-                              description: '`ConnectionPoolSettings.TCPSettings`. Absent values are Istio''s defaults; they
-                                apply to each proxy.'
+                              description: Limits and timeouts for all connections, including those that carry HTTP.
                               type: object
                               x-kubernetes-preserve-unknown-fields: true
                               properties:
-                                maxConnections: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
-                                  maximum: 2147483647, nullable: true}
-                                connectTimeout: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
-                                    .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
+                                maxConnections: {description: 'The maximum number of connections, by default unlimited. At
+                                    the limit, HTTP requests wait, and TCP connections are rejected.', type: integer, x-kubernetes-preserve-unknown-fields: true,
+                                  minimum: -2147483648, maximum: 2147483647, nullable: true}
+                                connectTimeout: {description: 'The time limit for connecting. The default is MeshConfig''s
+                                    `connectTimeout`, which is 10 s. A duration, such as 2s, 100ms or 1h30m.', type: string,
+                                  pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
                                   nullable: true}
                                 tcpKeepalive:
-                                  description: '`TCPSettings.TcpKeepalive`. Absent values come from MeshConfig, then from
-                                    the proxy: 3 probes, after 60 s, every 10 s.'
+                                  description: TCP keepalive probes, which detect dead connections and keep idle ones open
+                                    in firewalls.
                                   type: object
                                   x-kubernetes-preserve-unknown-fields: true
                                   properties:
-                                    probes: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295,
-                                      nullable: true}
-                                    time: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
+                                    probes: {description: The number of unanswered probes after which the connection is closed.
+                                        The default is 3., type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0,
+                                      maximum: 4294967295, nullable: true}
+                                    time: {description: 'How long a connection is idle before the first probe. The default
+                                        is 60 s. A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
                                         .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
                                       nullable: true}
-                                    interval: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
-                                        .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
+                                    interval: {description: 'The time between two probes. The default is 10 s. A duration,
+                                        such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\\
+                                        .[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
                                       nullable: true}
                                   nullable: true
-                                maxConnectionDuration: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string,
+                                maxConnectionDuration: {description: 'The age at which the proxy ends a connection, such as
+                                    `30m`. By default, there is no limit. A duration, such as 2s, 100ms or 1h30m.', type: string,
                                   pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
                                   nullable: true}
-                                idleTimeout: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
-                                    .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
+                                idleTimeout: {description: 'Closes a connection after this time without data; `0s` means never.
+                                    The default is one hour, but TCP connections between sidecars then stay open. A duration,
+                                    such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\\
+                                    .[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
                                   nullable: true}
                               nullable: true
                             http:
-                              description: '`ConnectionPoolSettings.HTTPSettings`.'
+                              description: Limits and protocol settings for HTTP requests.
                               type: object
                               x-kubernetes-preserve-unknown-fields: true
                               properties:
-                                http1MaxPendingRequests: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
-                                  maximum: 2147483647, nullable: true}
-                                http2MaxRequests: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
-                                  maximum: 2147483647, nullable: true}
-                                maxRequestsPerConnection: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
-                                  maximum: 2147483647, nullable: true}
-                                maxRetries: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
-                                  maximum: 2147483647, nullable: true}
-                                idleTimeout: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
-                                    .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
-                                  nullable: true}
+                                http1MaxPendingRequests: {description: 'The maximum number of requests that wait for a connection,
+                                    in any HTTP version; further ones get 503. The default is unlimited.', type: integer,
+                                  x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648, maximum: 2147483647, nullable: true}
+                                http2MaxRequests: {description: 'The maximum number of active requests, in any HTTP version;
+                                    further ones get 503. The default is unlimited.', type: integer, x-kubernetes-preserve-unknown-fields: true,
+                                  minimum: -2147483648, maximum: 2147483647, nullable: true}
+                                maxRequestsPerConnection: {description: 'Closes a connection after this number of requests,
+                                    so 1 turns reuse off. The default is unlimited.', type: integer, x-kubernetes-preserve-unknown-fields: true,
+                                  minimum: -2147483648, maximum: 2147483647, nullable: true}
+                                maxRetries: {description: The maximum number of retries that are active at the same time.
+                                    The default is unlimited., type: integer, x-kubernetes-preserve-unknown-fields: true,
+                                  minimum: -2147483648, maximum: 2147483647, nullable: true}
+                                idleTimeout: {description: 'Closes a connection after this time without requests; `0s` means
+                                    never. The default is `tcp.idleTimeout`, or else one hour. A duration, such as 2s, 100ms
+                                    or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5\
+                                    s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true, nullable: true}
                                 h2UpgradePolicy:
+                                  description: With `UPGRADE`, the proxy sends HTTP/1.1 requests to the host over HTTP/2.
+                                    `DEFAULT` follows MeshConfig's `h2UpgradePolicy`.
                                   type: string
                                   enum: [DEFAULT, DO_NOT_UPGRADE, UPGRADE]
                                   x-kubernetes-preserve-unknown-fields: true
-                                useClientProtocol: {type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                                maxConcurrentStreams: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
-                                  maximum: 2147483647, nullable: true}
+                                useClientProtocol: {description: Forwards each request in the HTTP version that the client
+                                    used., type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                                maxConcurrentStreams: {description: The maximum number of concurrent requests on one HTTP/2
+                                    connection. The default is the server's limit., type: integer, x-kubernetes-preserve-unknown-fields: true,
+                                  minimum: -2147483648, maximum: 2147483647, nullable: true}
                                 http2KeepAlive:
-                                  description: '`HTTPSettings.ConnectionKeepalive`: HTTP/2 pings.'
+                                  description: Pings that detect dead HTTP/2 connections. The proxy sends them only if you
+                                    set both fields.
                                   type: object
                                   x-kubernetes-preserve-unknown-fields: true
                                   properties:
-                                    interval: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
-                                        .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
-                                      nullable: true}
-                                    timeout: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
+                                    interval: {description: 'The time between two pings, such as `30s`. A duration, such as
+                                        2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5\
+                                        s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                                    timeout: {description: 'How long the proxy waits for the reply before it closes the connection,
+                                        such as `5s`. A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
                                         .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
                                       nullable: true}
                                   nullable: true
                               nullable: true
                           nullable: true
                         outlierDetection:
-                          description: 'When to eject an endpoint for some time. An empty block (`{}`) enables outlier detection
-                            with Istio''s defaults: 5 consecutive errors, checked every 10 s, ejected for 30 s times the number
-                            of ejections, at most 10 % of the endpoints.'
+                          description: Temporarily stops using (ejects) an endpoint after consecutive errors. `{}` turns it
+                            on with the defaults.
                           type: object
                           x-kubernetes-preserve-unknown-fields: true
                           properties:
-                            consecutiveErrors: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
-                              maximum: 2147483647, nullable: true}
-                            splitExternalLocalOriginErrors: {type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                            consecutiveLocalOriginFailures: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0,
-                              maximum: 4294967295, nullable: true}
-                            consecutiveGatewayErrors: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0,
-                              maximum: 4294967295, nullable: true}
-                            consecutive5xxErrors: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0,
-                              maximum: 4294967295, nullable: true}
-                            interval: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
+                            consecutiveErrors: {description: The old name of `consecutiveGatewayErrors`. It is ignored if
+                                you set that field or `consecutive5xxErrors`., type: integer, x-kubernetes-preserve-unknown-fields: true,
+                              minimum: -2147483648, maximum: 2147483647, nullable: true}
+                            splitExternalLocalOriginErrors: {description: 'Counts connection failures and timeouts separately
+                                from error responses, in `consecutiveLocalOriginFailures`.', type: boolean, x-kubernetes-preserve-unknown-fields: true,
+                              nullable: true}
+                            consecutiveLocalOriginFailures: {description: 'With `splitExternalLocalOriginErrors`, the number
+                                of consecutive connection failures and timeouts that eject an endpoint. The default is 5.',
+                              type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295,
+                              nullable: true}
+                            consecutiveGatewayErrors: {description: 'The number of consecutive 502, 503, 504 or missing responses
+                                that eject an endpoint. By default, this check is off.', type: integer, x-kubernetes-preserve-unknown-fields: true,
+                              minimum: 0, maximum: 4294967295, nullable: true}
+                            consecutive5xxErrors: {description: 'The number of consecutive 5xx or missing responses that eject
+                                an endpoint. The default is 5, and 0 turns this check off.', type: integer, x-kubernetes-preserve-unknown-fields: true,
+                              minimum: 0, maximum: 4294967295, nullable: true}
+                            interval: {description: 'How often the proxy checks whether ejected endpoints may return. The
+                                default is 10 s. A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
                                 .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
                               nullable: true}
-                            baseEjectionTime: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
-                                .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
-                              nullable: true}
-                            maxEjectionPercent: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
-                              maximum: 2147483647, nullable: true}
-                            minHealthPercent: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
-                              maximum: 2147483647, nullable: true}
+                            baseEjectionTime: {description: 'The length of the first ejection, by default 30 s. Each further
+                                one lasts longer by this time, up to five minutes. A duration, such as 2s, 100ms or 1h30m.',
+                              type: string, pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$",
+                              x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                            maxEjectionPercent: {description: The maximum percentage of endpoints that are ejected at once.
+                                The default of 10 ejects none in a service with fewer than ten., type: integer, x-kubernetes-preserve-unknown-fields: true,
+                              minimum: -2147483648, maximum: 2147483647, nullable: true}
+                            minHealthPercent: {description: 'While a smaller percentage of the endpoints is healthy, all get
+                                traffic again. The default of 0 turns this off.', type: integer, x-kubernetes-preserve-unknown-fields: true,
+                              minimum: -2147483648, maximum: 2147483647, nullable: true}
                             outlierDetectionHttpErrorCodes:
+                              description: The HTTP statuses that count as errors, instead of all from 500.
                               type: array
                               items: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295}
                               x-kubernetes-preserve-unknown-fields: true
                               nullable: true
-                            failurePercentageThreshold: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0,
-                              maximum: 4294967295, nullable: true, description: 'meshd does not support this field yet: it
-                                has no effect.'}
+                            failurePercentageThreshold: {description: 'Not supported. meshd ignores it, with a warning.',
+                              type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295,
+                              nullable: true}
                           nullable: true
                         tls:
-                          description: TLS to a host. If this block is present, automatic mTLS is off.
+                          description: TLS to this port. Without it, proxies use mutual TLS with the endpoints that support
+                            it.
                           type: object
                           x-kubernetes-preserve-unknown-fields: true
                           properties:
                             mode:
+                              description: '`DISABLE` sends plaintext, `SIMPLE` uses TLS, and `MUTUAL` also sends your client
+                                certificate. `ISTIO_MUTUAL` uses the mesh''s mutual TLS.'
                               type: string
                               enum: [DISABLE, SIMPLE, MUTUAL, ISTIO_MUTUAL]
                               x-kubernetes-preserve-unknown-fields: true
-                            clientCertificate: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                            privateKey: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                            caCertificates: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                            credentialName: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                            caCertCredentialName: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                            clientCertificate: {description: 'For `MUTUAL`, the PEM file with the client certificate.', type: string,
+                              x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                            privateKey: {description: 'For `MUTUAL`, the PEM file with the client certificate''s key.', type: string,
+                              x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                            caCertificates: {description: The PEM file with the CAs that verify the server. The default is
+                                the system trust store., type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                            credentialName: {description: 'Instead of files: a Secret in the proxy''s namespace with `ca.crt`,
+                                and for `MUTUAL` also `tls.crt` and `tls.key`. Sidecars use it only if the DestinationRule
+                                has a `workloadSelector`.', type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                            caCertCredentialName: {description: A Secret whose `ca.crt` verifies the server. It takes precedence
+                                over `caCertificates` and `credentialName`., type: string, x-kubernetes-preserve-unknown-fields: true,
+                              nullable: true}
                             subjectAltNames:
+                              description: The server's certificate must have one of these names. The default is the ServiceEntry's
+                                `subjectAltNames`, or else the server name or the service's host.
                               type: array
                               items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                               x-kubernetes-preserve-unknown-fields: true
                               nullable: true
-                            sni: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                            insecureSkipVerify: {type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                            caCrl: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                            sni: {description: 'The server name (SNI) that the proxy sends. For `SIMPLE` and `MUTUAL`, the
+                                default is the request''s host, or for TCP the service''s.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                              nullable: true}
+                            insecureSkipVerify: {description: 'With `true`, the proxy accepts any server certificate, so an
+                                attacker can impersonate the server.', type: boolean, x-kubernetes-preserve-unknown-fields: true,
+                              nullable: true}
+                            caCrl: {description: A PEM file with revocation lists. Each CA in the server's chain then needs
+                                a current list., type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                           nullable: true
                     x-kubernetes-preserve-unknown-fields: true
                     nullable: true
                   tunnel:
-                    description: '`TrafficPolicy.TunnelSettings`: sends the connections of TCP and TLS routes through another
-                      proxy. `protocol` is CONNECT or POST.'
+                    description: Uses the host as an HTTP proxy, through which TCP and TLS connections reach another server.
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                     properties:
-                      targetHost: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                      targetPort: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295}
-                      protocol: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                      targetHost: {description: The name or IP address of the server behind the HTTP proxy., type: string,
+                        x-kubernetes-preserve-unknown-fields: true}
+                      targetPort: {description: The port of that server., type: integer, x-kubernetes-preserve-unknown-fields: true,
+                        minimum: 0, maximum: 4294967295}
+                      protocol: {description: 'The method that opens the tunnel: `CONNECT` (the default) or `POST`.', type: string,
+                        x-kubernetes-preserve-unknown-fields: true, nullable: true}
                     required: [targetHost, targetPort]
                     nullable: true
                   proxyProtocol:
-                    description: '`TrafficPolicy.ProxyProtocol`: sends the client''s address to the host.'
+                    description: Sends the client's address at the start of each connection, with the PROXY protocol.
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                     properties:
                       version:
+                        description: '`V1` is the text format, and `V2` the binary one.'
                         type: string
                         enum: [V1, V2]
                         x-kubernetes-preserve-unknown-fields: true
                     nullable: true
                   retryBudget:
-                    description: '`TrafficPolicy.RetryBudget`: the maximum share of retries among the active requests. Without
-                      `percent` it is 20.'
+                    description: Limits retries to a share of the requests. It replaces `connectionPool.http.maxRetries`.
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                     properties:
-                      percent: {type: number, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                      minRetryConcurrency: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295,
+                      percent: {description: 'The maximum number of active retries, as a percentage of the active requests.
+                          The default is 20.', type: number, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                      minRetryConcurrency: {description: The number of concurrent retries that is always allowed. The default
+                          is 3., type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295,
                         nullable: true}
-                      budgetInterval: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
-                          .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
+                      budgetInterval: {description: 'Bases the percentage on all requests within this time, such as `10s`.
+                          By default, only the currently active ones count. A duration, such as 2s, 100ms or 1h30m.', type: string,
+                        pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
                         nullable: true}
                     nullable: true
                 nullable: true
               subsets:
-                description: The endpoints that have all of `labels`; without labels, all endpoints.
+                description: Named groups of the host's endpoints, such as versions, to which routes can send traffic.
                 type: array
                 items:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
-                    name: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                    name: {description: 'The name that routes use in `subset`, such as `v2`.', type: string, x-kubernetes-preserve-unknown-fields: true}
                     labels:
+                      description: The subset contains the endpoints that have all these labels. Without labels, it contains
+                        all.
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                       additionalProperties: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                       nullable: true
                     trafficPolicy:
-                      description: Settings of a host or subset. Each block of a subset replaces the whole block of the host.
+                      description: The settings for this subset. Each block that you set, such as `connectionPool`, replaces
+                        the host's whole block.
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                       properties:
                         loadBalancer:
-                          description: 'How to choose an endpoint: `simple`, `consistentHash` or `backendUtilization`, and
-                            the preferred locality.'
+                          description: How a proxy chooses an endpoint. Set at most one of `simple`, `consistentHash` and
+                            `backendUtilization`.
                           type: object
                           x-kubernetes-preserve-unknown-fields: true
                           properties:
                             simple:
+                              description: The algorithm. The default, `LEAST_REQUEST` (formerly `LEAST_CONN`), picks the
+                                less busy of two random endpoints, and `PASSTHROUGH` connects to the address that the client
+                                called.
                               type: string
                               enum: [UNSPECIFIED, LEAST_CONN, RANDOM, PASSTHROUGH, ROUND_ROBIN, LEAST_REQUEST]
                               x-kubernetes-preserve-unknown-fields: true
                             consistentHash:
-                              description: The hashed value (exactly one) and the algorithm (at most one). `minimumRingSize`
-                                is the old form of the field in RingHash. Without `--envoy`, a ring has at most 262,144 points.
+                              description: Sends requests with the same header, cookie, query parameter or client address
+                                to the same endpoint.
                               type: object
                               x-kubernetes-preserve-unknown-fields: true
                               properties:
-                                httpHeaderName: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                                httpHeaderName: {description: 'Hashes the value of this header, such as `x-user`.', type: string,
+                                  x-kubernetes-preserve-unknown-fields: true, nullable: true}
                                 httpCookie:
-                                  description: '`ConsistentHashLB.HTTPCookie`. With a `ttl`, the proxy creates the cookie
-                                    if the client sends none; 0 means a session cookie.'
+                                  description: Hashes the value of a cookie.
                                   type: object
                                   x-kubernetes-preserve-unknown-fields: true
                                   properties:
-                                    name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                                    path: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                                    ttl: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
-                                        .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
-                                      nullable: true}
+                                    name: {description: The cookie's name., type: string, x-kubernetes-preserve-unknown-fields: true}
+                                    path: {description: 'The `Path` of the cookie that the proxy creates, such as `/`.', type: string,
+                                      x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                                    ttl: {description: 'Makes the proxy create the cookie, with this lifetime, if the client
+                                        sends none. `0s` creates a session cookie. A duration, such as 2s, 100ms or 1h30m.',
+                                      type: string, pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BC\
+                                        s|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true, nullable: true}
                                     attributes:
-                                      description: '`HTTPCookie.Attribute`: an additional attribute of a cookie that the proxy
-                                        creates.'
+                                      description: Further attributes of the cookie that the proxy creates.
                                       type: array
                                       items:
                                         type: object
                                         x-kubernetes-preserve-unknown-fields: true
                                         properties:
-                                          name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                                          value: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                                          name: {description: 'The attribute''s name, such as `SameSite` or `Secure`.', type: string,
+                                            x-kubernetes-preserve-unknown-fields: true}
+                                          value: {description: 'Its value, such as `Lax`. Leave it out for an attribute that
+                                              has none.', type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                                         required: [name]
                                       x-kubernetes-preserve-unknown-fields: true
                                       nullable: true
                                   required: [name]
                                   nullable: true
-                                useSourceIp: {type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                                httpQueryParameterName: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                                useSourceIp: {description: 'With `true`, hashes the client''s IP address. This is the only
+                                    choice for TCP.', type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                                httpQueryParameterName: {description: Hashes the value of this query parameter., type: string,
+                                  x-kubernetes-preserve-unknown-fields: true, nullable: true}
                                 ringHash:
-                                  description: '`ConsistentHashLB.RingHash`; Istio''s default size is 1024.'
+                                  description: Hashes onto a ring, which is the default algorithm.
                                   type: object
                                   x-kubernetes-preserve-unknown-fields: true
                                   properties:
-                                    minimumRingSize: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0,
-                                      nullable: true}
+                                    minimumRingSize: {description: 'The minimum number of points on the ring, by default 1024;
+                                        more points spread the load more evenly. Without `--envoy`, a ring has at most 262,144.',
+                                      type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, nullable: true}
                                   nullable: true
                                 maglev:
-                                  description: '`ConsistentHashLB.MagLev`; the size must be a prime, Istio''s default is 65537.'
+                                  description: Hashes with a Maglev table instead of a ring.
                                   type: object
                                   x-kubernetes-preserve-unknown-fields: true
                                   properties:
-                                    tableSize: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, nullable: true}
+                                    tableSize: {description: 'The number of entries in the table, which must be a prime. The
+                                        default is 65537.', type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0,
+                                      nullable: true}
                                   nullable: true
-                                minimumRingSize: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, nullable: true}
+                                minimumRingSize: {description: The old form of `ringHash.minimumRingSize`., type: integer,
+                                  x-kubernetes-preserve-unknown-fields: true, minimum: 0, nullable: true}
                               nullable: true
                             localityLbSetting:
-                              description: Either `distribute` or the other fields. All fields except `distribute` need outlier
-                                detection.
+                              description: Makes callers prefer the endpoints in their own subzone, zone and region.
                               type: object
                               x-kubernetes-preserve-unknown-fields: true
                               properties:
                                 distribute:
-                                  description: '`LocalityLoadBalancerSetting.Distribute`: shares in percent, by locality.'
+                                  description: 'Instead of the failover fields: fixed shares of traffic for each locality.'
                                   type: array
                                   items:
                                     type: object
                                     x-kubernetes-preserve-unknown-fields: true
                                     properties:
-                                      from: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                                      from: {description: 'The callers'' locality, as `region/zone/subzone`. It can end with
+                                          `*`, as in `europe/*`.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                                        nullable: true}
                                       to:
+                                        description: 'The percentage for each locality, as in `{europe/a: 80, europe/b: 20}`,
+                                          with a sum of 100. Other localities get no traffic.'
                                         type: object
                                         x-kubernetes-preserve-unknown-fields: true
                                         additionalProperties: {type: integer, x-kubernetes-preserve-unknown-fields: true,
@@ -787,83 +966,103 @@ spec:
                                   x-kubernetes-preserve-unknown-fields: true
                                   nullable: true
                                 failover:
-                                  description: The region that gets the traffic if the endpoints of another region are unhealthy.
+                                  description: The next region for the callers of each region. Without it, all other regions
+                                    are equal.
                                   type: array
                                   items:
                                     type: object
                                     x-kubernetes-preserve-unknown-fields: true
                                     properties:
-                                      from: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                                      to: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                                      from: {description: The callers' region., type: string, x-kubernetes-preserve-unknown-fields: true,
+                                        nullable: true}
+                                      to: {description: The region that they try next., type: string, x-kubernetes-preserve-unknown-fields: true,
+                                        nullable: true}
                                   x-kubernetes-preserve-unknown-fields: true
                                   nullable: true
                                 failoverPriority:
+                                  description: Labels that an endpoint should share with the caller, the most important first.
+                                    `KEY=VALUE` prefers a fixed value, as in `role=main`.
                                   type: array
                                   items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                   x-kubernetes-preserve-unknown-fields: true
                                   nullable: true
-                                enabled: {type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                              nullable: true
-                            zoneAwareLbSetting:
-                              description: Prefer endpoints of the same zone as long as they have capacity; without `minClusterSize`
-                                the minimum is 6.
-                              type: object
-                              x-kubernetes-preserve-unknown-fields: true
-                              properties:
-                                enabled: {type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                                failover:
-                                  description: The region that gets the traffic if the endpoints of another region are unhealthy.
-                                  type: array
-                                  items:
-                                    type: object
-                                    x-kubernetes-preserve-unknown-fields: true
-                                    properties:
-                                      from: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                                      to: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                                  x-kubernetes-preserve-unknown-fields: true
-                                  nullable: true
-                                failoverPriority:
-                                  type: array
-                                  items: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                                  x-kubernetes-preserve-unknown-fields: true
-                                  nullable: true
-                                minClusterSize: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295,
+                                enabled: {description: 'With `false`, callers ignore localities.', type: boolean, x-kubernetes-preserve-unknown-fields: true,
                                   nullable: true}
                               nullable: true
-                            warmupDurationSecs: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
-                                .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
-                              nullable: true}
-                            warmup:
-                              description: Slow start of a new endpoint; by default it begins with 10 percent, and aggression
-                                is 1.
+                            zoneAwareLbSetting:
+                              description: 'Instead of `localityLbSetting`: keeps requests in the caller''s zone, as far as
+                                all endpoints still get the same load.'
                               type: object
                               x-kubernetes-preserve-unknown-fields: true
                               properties:
-                                duration: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
+                                enabled: {description: 'With `false`, callers ignore localities.', type: boolean, x-kubernetes-preserve-unknown-fields: true,
+                                  nullable: true}
+                                failover:
+                                  description: The next region for the callers of each region. Without it, all other regions
+                                    are equal.
+                                  type: array
+                                  items:
+                                    type: object
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    properties:
+                                      from: {description: The callers' region., type: string, x-kubernetes-preserve-unknown-fields: true,
+                                        nullable: true}
+                                      to: {description: The region that they try next., type: string, x-kubernetes-preserve-unknown-fields: true,
+                                        nullable: true}
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  nullable: true
+                                failoverPriority:
+                                  description: Labels that an endpoint should share with the caller, the most important first.
+                                    You cannot list those for the region or zone.
+                                  type: array
+                                  items: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  nullable: true
+                                minClusterSize: {description: Callers ignore zones while the service has fewer healthy endpoints
+                                    than this. The default is 6., type: integer, x-kubernetes-preserve-unknown-fields: true,
+                                  minimum: 0, maximum: 4294967295, nullable: true}
+                              nullable: true
+                            warmupDurationSecs: {description: 'The old form of `warmup.duration`, such as `60s`. A duration,
+                                such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5\
+                                s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                            warmup:
+                              description: Raises a new endpoint's share of the traffic gradually (slow start).
+                              type: object
+                              x-kubernetes-preserve-unknown-fields: true
+                              properties:
+                                duration: {description: 'The time until the endpoint gets its full share, such as `1m`. A
+                                    duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
                                     .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true}
-                                minimumPercent: {type: number, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                                aggression: {type: number, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                                minimumPercent: {description: The percentage of its full share with which it starts. The default
+                                    is 10., type: number, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                                aggression: {description: 'The shape of the increase: the default of 1 is linear, and with
+                                    a higher value, the share grows faster at first.', type: number, x-kubernetes-preserve-unknown-fields: true,
+                                  nullable: true}
                               required: [duration]
                               nullable: true
                             backendUtilization:
-                              description: '`LoadBalancerSettings.BackendUtilizationLB`: endpoints that report a higher utilization
-                                get fewer requests. The defaults are 10 s, 3 min, 1 s and 0 percent. Without metric names,
-                                only standard metrics count.'
+                              description: Sends fewer requests to endpoints that report a high load in the header `endpoint-load-metrics`.
                               type: object
                               x-kubernetes-preserve-unknown-fields: true
                               properties:
-                                weightStabilizationPeriod: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string,
+                                weightStabilizationPeriod: {description: 'How long an endpoint must have sent reports before
+                                    they count. The default is 10 s. A duration, such as 2s, 100ms or 1h30m.', type: string,
                                   pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
                                   nullable: true}
-                                weightExpirationPeriod: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string,
+                                weightExpirationPeriod: {description: 'How long an endpoint''s last report counts. The default
+                                    is 3 minutes. A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
+                                    .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
+                                  nullable: true}
+                                weightUpdatePeriod: {description: 'How often the proxy recalculates the weights. The default
+                                    is 1 s, and the minimum 100 ms. A duration, such as 2s, 100ms or 1h30m.', type: string,
                                   pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
                                   nullable: true}
-                                weightUpdatePeriod: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string,
-                                  pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
-                                  nullable: true}
-                                errorUtilizationPenaltyPercent: {type: integer, x-kubernetes-preserve-unknown-fields: true,
-                                  minimum: 0, maximum: 4294967295, nullable: true}
+                                errorUtilizationPenaltyPercent: {description: 'How much reported errors add to the load. With
+                                    100, an endpoint that fails a tenth of its requests counts as 0.1 busier.', type: integer,
+                                  x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295, nullable: true}
                                 metricNamesForComputingUtilization:
+                                  description: The metrics whose highest value is the load if a report has no `application_utilization`.
+                                    Without them, only the standard metrics count.
                                   type: array
                                   items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                   x-kubernetes-preserve-unknown-fields: true
@@ -871,234 +1070,294 @@ spec:
                               nullable: true
                           nullable: true
                         connectionPool:
-                          description: Limits and timeouts of the connections to a host.
+                          description: Limits and timeouts of connections and requests (a circuit breaker).
                           type: object
                           x-kubernetes-preserve-unknown-fields: true
                           properties:
                             tcp:
-                              description: '`ConnectionPoolSettings.TCPSettings`. Absent values are Istio''s defaults; they
-                                apply to each proxy.'
+                              description: Limits and timeouts for all connections, including those that carry HTTP.
                               type: object
                               x-kubernetes-preserve-unknown-fields: true
                               properties:
-                                maxConnections: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
-                                  maximum: 2147483647, nullable: true}
-                                connectTimeout: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
-                                    .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
+                                maxConnections: {description: 'The maximum number of connections, by default unlimited. At
+                                    the limit, HTTP requests wait, and TCP connections are rejected.', type: integer, x-kubernetes-preserve-unknown-fields: true,
+                                  minimum: -2147483648, maximum: 2147483647, nullable: true}
+                                connectTimeout: {description: 'The time limit for connecting. The default is MeshConfig''s
+                                    `connectTimeout`, which is 10 s. A duration, such as 2s, 100ms or 1h30m.', type: string,
+                                  pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
                                   nullable: true}
                                 tcpKeepalive:
-                                  description: '`TCPSettings.TcpKeepalive`. Absent values come from MeshConfig, then from
-                                    the proxy: 3 probes, after 60 s, every 10 s.'
+                                  description: TCP keepalive probes, which detect dead connections and keep idle ones open
+                                    in firewalls.
                                   type: object
                                   x-kubernetes-preserve-unknown-fields: true
                                   properties:
-                                    probes: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295,
-                                      nullable: true}
-                                    time: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
+                                    probes: {description: The number of unanswered probes after which the connection is closed.
+                                        The default is 3., type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0,
+                                      maximum: 4294967295, nullable: true}
+                                    time: {description: 'How long a connection is idle before the first probe. The default
+                                        is 60 s. A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
                                         .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
                                       nullable: true}
-                                    interval: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
-                                        .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
+                                    interval: {description: 'The time between two probes. The default is 10 s. A duration,
+                                        such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\\
+                                        .[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
                                       nullable: true}
                                   nullable: true
-                                maxConnectionDuration: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string,
+                                maxConnectionDuration: {description: 'The age at which the proxy ends a connection, such as
+                                    `30m`. By default, there is no limit. A duration, such as 2s, 100ms or 1h30m.', type: string,
                                   pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
                                   nullable: true}
-                                idleTimeout: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
-                                    .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
+                                idleTimeout: {description: 'Closes a connection after this time without data; `0s` means never.
+                                    The default is one hour, but TCP connections between sidecars then stay open. A duration,
+                                    such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\\
+                                    .[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
                                   nullable: true}
                               nullable: true
                             http:
-                              description: '`ConnectionPoolSettings.HTTPSettings`.'
+                              description: Limits and protocol settings for HTTP requests.
                               type: object
                               x-kubernetes-preserve-unknown-fields: true
                               properties:
-                                http1MaxPendingRequests: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
-                                  maximum: 2147483647, nullable: true}
-                                http2MaxRequests: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
-                                  maximum: 2147483647, nullable: true}
-                                maxRequestsPerConnection: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
-                                  maximum: 2147483647, nullable: true}
-                                maxRetries: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
-                                  maximum: 2147483647, nullable: true}
-                                idleTimeout: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
-                                    .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
-                                  nullable: true}
+                                http1MaxPendingRequests: {description: 'The maximum number of requests that wait for a connection,
+                                    in any HTTP version; further ones get 503. The default is unlimited.', type: integer,
+                                  x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648, maximum: 2147483647, nullable: true}
+                                http2MaxRequests: {description: 'The maximum number of active requests, in any HTTP version;
+                                    further ones get 503. The default is unlimited.', type: integer, x-kubernetes-preserve-unknown-fields: true,
+                                  minimum: -2147483648, maximum: 2147483647, nullable: true}
+                                maxRequestsPerConnection: {description: 'Closes a connection after this number of requests,
+                                    so 1 turns reuse off. The default is unlimited.', type: integer, x-kubernetes-preserve-unknown-fields: true,
+                                  minimum: -2147483648, maximum: 2147483647, nullable: true}
+                                maxRetries: {description: The maximum number of retries that are active at the same time.
+                                    The default is unlimited., type: integer, x-kubernetes-preserve-unknown-fields: true,
+                                  minimum: -2147483648, maximum: 2147483647, nullable: true}
+                                idleTimeout: {description: 'Closes a connection after this time without requests; `0s` means
+                                    never. The default is `tcp.idleTimeout`, or else one hour. A duration, such as 2s, 100ms
+                                    or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5\
+                                    s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true, nullable: true}
                                 h2UpgradePolicy:
+                                  description: With `UPGRADE`, the proxy sends HTTP/1.1 requests to the host over HTTP/2.
+                                    `DEFAULT` follows MeshConfig's `h2UpgradePolicy`.
                                   type: string
                                   enum: [DEFAULT, DO_NOT_UPGRADE, UPGRADE]
                                   x-kubernetes-preserve-unknown-fields: true
-                                useClientProtocol: {type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                                maxConcurrentStreams: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
-                                  maximum: 2147483647, nullable: true}
+                                useClientProtocol: {description: Forwards each request in the HTTP version that the client
+                                    used., type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                                maxConcurrentStreams: {description: The maximum number of concurrent requests on one HTTP/2
+                                    connection. The default is the server's limit., type: integer, x-kubernetes-preserve-unknown-fields: true,
+                                  minimum: -2147483648, maximum: 2147483647, nullable: true}
                                 http2KeepAlive:
-                                  description: '`HTTPSettings.ConnectionKeepalive`: HTTP/2 pings.'
+                                  description: Pings that detect dead HTTP/2 connections. The proxy sends them only if you
+                                    set both fields.
                                   type: object
                                   x-kubernetes-preserve-unknown-fields: true
                                   properties:
-                                    interval: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
-                                        .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
-                                      nullable: true}
-                                    timeout: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
+                                    interval: {description: 'The time between two pings, such as `30s`. A duration, such as
+                                        2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5\
+                                        s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                                    timeout: {description: 'How long the proxy waits for the reply before it closes the connection,
+                                        such as `5s`. A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
                                         .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
                                       nullable: true}
                                   nullable: true
                               nullable: true
                           nullable: true
                         outlierDetection:
-                          description: 'When to eject an endpoint for some time. An empty block (`{}`) enables outlier detection
-                            with Istio''s defaults: 5 consecutive errors, checked every 10 s, ejected for 30 s times the number
-                            of ejections, at most 10 % of the endpoints.'
+                          description: Temporarily stops using (ejects) an endpoint after consecutive errors. `{}` turns it
+                            on with the defaults.
                           type: object
                           x-kubernetes-preserve-unknown-fields: true
                           properties:
-                            consecutiveErrors: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
-                              maximum: 2147483647, nullable: true}
-                            splitExternalLocalOriginErrors: {type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                            consecutiveLocalOriginFailures: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0,
-                              maximum: 4294967295, nullable: true}
-                            consecutiveGatewayErrors: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0,
-                              maximum: 4294967295, nullable: true}
-                            consecutive5xxErrors: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0,
-                              maximum: 4294967295, nullable: true}
-                            interval: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
+                            consecutiveErrors: {description: The old name of `consecutiveGatewayErrors`. It is ignored if
+                                you set that field or `consecutive5xxErrors`., type: integer, x-kubernetes-preserve-unknown-fields: true,
+                              minimum: -2147483648, maximum: 2147483647, nullable: true}
+                            splitExternalLocalOriginErrors: {description: 'Counts connection failures and timeouts separately
+                                from error responses, in `consecutiveLocalOriginFailures`.', type: boolean, x-kubernetes-preserve-unknown-fields: true,
+                              nullable: true}
+                            consecutiveLocalOriginFailures: {description: 'With `splitExternalLocalOriginErrors`, the number
+                                of consecutive connection failures and timeouts that eject an endpoint. The default is 5.',
+                              type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295,
+                              nullable: true}
+                            consecutiveGatewayErrors: {description: 'The number of consecutive 502, 503, 504 or missing responses
+                                that eject an endpoint. By default, this check is off.', type: integer, x-kubernetes-preserve-unknown-fields: true,
+                              minimum: 0, maximum: 4294967295, nullable: true}
+                            consecutive5xxErrors: {description: 'The number of consecutive 5xx or missing responses that eject
+                                an endpoint. The default is 5, and 0 turns this check off.', type: integer, x-kubernetes-preserve-unknown-fields: true,
+                              minimum: 0, maximum: 4294967295, nullable: true}
+                            interval: {description: 'How often the proxy checks whether ejected endpoints may return. The
+                                default is 10 s. A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
                                 .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
                               nullable: true}
-                            baseEjectionTime: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
-                                .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
-                              nullable: true}
-                            maxEjectionPercent: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
-                              maximum: 2147483647, nullable: true}
-                            minHealthPercent: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
-                              maximum: 2147483647, nullable: true}
+                            baseEjectionTime: {description: 'The length of the first ejection, by default 30 s. Each further
+                                one lasts longer by this time, up to five minutes. A duration, such as 2s, 100ms or 1h30m.',
+                              type: string, pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$",
+                              x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                            maxEjectionPercent: {description: The maximum percentage of endpoints that are ejected at once.
+                                The default of 10 ejects none in a service with fewer than ten., type: integer, x-kubernetes-preserve-unknown-fields: true,
+                              minimum: -2147483648, maximum: 2147483647, nullable: true}
+                            minHealthPercent: {description: 'While a smaller percentage of the endpoints is healthy, all get
+                                traffic again. The default of 0 turns this off.', type: integer, x-kubernetes-preserve-unknown-fields: true,
+                              minimum: -2147483648, maximum: 2147483647, nullable: true}
                             outlierDetectionHttpErrorCodes:
+                              description: The HTTP statuses that count as errors, instead of all from 500.
                               type: array
                               items: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295}
                               x-kubernetes-preserve-unknown-fields: true
                               nullable: true
-                            failurePercentageThreshold: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0,
-                              maximum: 4294967295, nullable: true, description: 'meshd does not support this field yet: it
-                                has no effect.'}
+                            failurePercentageThreshold: {description: 'Not supported. meshd ignores it, with a warning.',
+                              type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295,
+                              nullable: true}
                           nullable: true
                         tls:
-                          description: TLS to a host. If this block is present, automatic mTLS is off.
+                          description: TLS to the host, which replaces automatic mutual TLS. Without it, proxies use mutual
+                            TLS with the endpoints that support it.
                           type: object
                           x-kubernetes-preserve-unknown-fields: true
                           properties:
                             mode:
+                              description: '`DISABLE` sends plaintext, `SIMPLE` uses TLS, and `MUTUAL` also sends your client
+                                certificate. `ISTIO_MUTUAL` uses the mesh''s mutual TLS.'
                               type: string
                               enum: [DISABLE, SIMPLE, MUTUAL, ISTIO_MUTUAL]
                               x-kubernetes-preserve-unknown-fields: true
-                            clientCertificate: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                            privateKey: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                            caCertificates: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                            credentialName: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                            caCertCredentialName: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                            clientCertificate: {description: 'For `MUTUAL`, the PEM file with the client certificate.', type: string,
+                              x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                            privateKey: {description: 'For `MUTUAL`, the PEM file with the client certificate''s key.', type: string,
+                              x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                            caCertificates: {description: The PEM file with the CAs that verify the server. The default is
+                                the system trust store., type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                            credentialName: {description: 'Instead of files: a Secret in the proxy''s namespace with `ca.crt`,
+                                and for `MUTUAL` also `tls.crt` and `tls.key`. Sidecars use it only if the DestinationRule
+                                has a `workloadSelector`.', type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                            caCertCredentialName: {description: A Secret whose `ca.crt` verifies the server. It takes precedence
+                                over `caCertificates` and `credentialName`., type: string, x-kubernetes-preserve-unknown-fields: true,
+                              nullable: true}
                             subjectAltNames:
+                              description: The server's certificate must have one of these names. The default is the ServiceEntry's
+                                `subjectAltNames`, or else the server name or the service's host.
                               type: array
                               items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                               x-kubernetes-preserve-unknown-fields: true
                               nullable: true
-                            sni: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                            insecureSkipVerify: {type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                            caCrl: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                            sni: {description: 'The server name (SNI) that the proxy sends. For `SIMPLE` and `MUTUAL`, the
+                                default is the request''s host, or for TCP the service''s.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                              nullable: true}
+                            insecureSkipVerify: {description: 'With `true`, the proxy accepts any server certificate, so an
+                                attacker can impersonate the server.', type: boolean, x-kubernetes-preserve-unknown-fields: true,
+                              nullable: true}
+                            caCrl: {description: A PEM file with revocation lists. Each CA in the server's chain then needs
+                                a current list., type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                           nullable: true
                         portLevelSettings:
-                          description: '`TrafficPolicy.PortTrafficPolicy`: replaces the whole policy above it for one port.'
+                          description: Different settings for single ports.
                           type: array
                           items:
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             properties:
                               port:
-                                description: '`port: {number: N}`.'
+                                description: 'The service''s port, as in `{number: 443}`.'
                                 type: object
                                 x-kubernetes-preserve-unknown-fields: true
                                 properties:
-                                  number: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295,
-                                    nullable: true}
+                                  number: {description: 'The service''s port, not that of its workloads.', type: integer,
+                                    x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295, nullable: true}
                                 nullable: true
                               loadBalancer:
-                                description: 'How to choose an endpoint: `simple`, `consistentHash` or `backendUtilization`,
-                                  and the preferred locality.'
+                                description: How a proxy chooses an endpoint. Set at most one of `simple`, `consistentHash`
+                                  and `backendUtilization`.
                                 type: object
                                 x-kubernetes-preserve-unknown-fields: true
                                 properties:
                                   simple:
+                                    description: The algorithm. The default, `LEAST_REQUEST` (formerly `LEAST_CONN`), picks
+                                      the less busy of two random endpoints, and `PASSTHROUGH` connects to the address that
+                                      the client called.
                                     type: string
                                     enum: [UNSPECIFIED, LEAST_CONN, RANDOM, PASSTHROUGH, ROUND_ROBIN, LEAST_REQUEST]
                                     x-kubernetes-preserve-unknown-fields: true
                                   consistentHash:
-                                    description: The hashed value (exactly one) and the algorithm (at most one). `minimumRingSize`
-                                      is the old form of the field in RingHash. Without `--envoy`, a ring has at most 262,144
-                                      points.
+                                    description: Sends requests with the same header, cookie, query parameter or client address
+                                      to the same endpoint.
                                     type: object
                                     x-kubernetes-preserve-unknown-fields: true
                                     properties:
-                                      httpHeaderName: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                                      httpHeaderName: {description: 'Hashes the value of this header, such as `x-user`.',
+                                        type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                                       httpCookie:
-                                        description: '`ConsistentHashLB.HTTPCookie`. With a `ttl`, the proxy creates the cookie
-                                          if the client sends none; 0 means a session cookie.'
+                                        description: Hashes the value of a cookie.
                                         type: object
                                         x-kubernetes-preserve-unknown-fields: true
                                         properties:
-                                          name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                                          path: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                                          ttl: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
-                                              .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
-                                            nullable: true}
+                                          name: {description: The cookie's name., type: string, x-kubernetes-preserve-unknown-fields: true}
+                                          path: {description: 'The `Path` of the cookie that the proxy creates, such as `/`.',
+                                            type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                                          ttl: {description: 'Makes the proxy create the cookie, with this lifetime, if the
+                                              client sends none. `0s` creates a session cookie. A duration, such as 2s, 100ms
+                                              or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5\
+                                              s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true, nullable: true}
                                           attributes:
-                                            description: '`HTTPCookie.Attribute`: an additional attribute of a cookie that
-                                              the proxy creates.'
+                                            description: Further attributes of the cookie that the proxy creates.
                                             type: array
                                             items:
                                               type: object
                                               x-kubernetes-preserve-unknown-fields: true
                                               properties:
-                                                name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                                                value: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                                                name: {description: 'The attribute''s name, such as `SameSite` or `Secure`.',
+                                                  type: string, x-kubernetes-preserve-unknown-fields: true}
+                                                value: {description: 'Its value, such as `Lax`. Leave it out for an attribute
+                                                    that has none.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                                                  nullable: true}
                                               required: [name]
                                             x-kubernetes-preserve-unknown-fields: true
                                             nullable: true
                                         required: [name]
                                         nullable: true
-                                      useSourceIp: {type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                                      httpQueryParameterName: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                                      useSourceIp: {description: 'With `true`, hashes the client''s IP address. This is the
+                                          only choice for TCP.', type: boolean, x-kubernetes-preserve-unknown-fields: true,
+                                        nullable: true}
+                                      httpQueryParameterName: {description: Hashes the value of this query parameter., type: string,
+                                        x-kubernetes-preserve-unknown-fields: true, nullable: true}
                                       ringHash:
-                                        description: '`ConsistentHashLB.RingHash`; Istio''s default size is 1024.'
+                                        description: Hashes onto a ring, which is the default algorithm.
                                         type: object
                                         x-kubernetes-preserve-unknown-fields: true
                                         properties:
-                                          minimumRingSize: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0,
-                                            nullable: true}
+                                          minimumRingSize: {description: 'The minimum number of points on the ring, by default
+                                              1024; more points spread the load more evenly. Without `--envoy`, a ring has
+                                              at most 262,144.', type: integer, x-kubernetes-preserve-unknown-fields: true,
+                                            minimum: 0, nullable: true}
                                         nullable: true
                                       maglev:
-                                        description: '`ConsistentHashLB.MagLev`; the size must be a prime, Istio''s default
-                                          is 65537.'
+                                        description: Hashes with a Maglev table instead of a ring.
                                         type: object
                                         x-kubernetes-preserve-unknown-fields: true
                                         properties:
-                                          tableSize: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0,
-                                            nullable: true}
+                                          tableSize: {description: 'The number of entries in the table, which must be a prime.
+                                              The default is 65537.', type: integer, x-kubernetes-preserve-unknown-fields: true,
+                                            minimum: 0, nullable: true}
                                         nullable: true
-                                      minimumRingSize: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0,
-                                        nullable: true}
+                                      minimumRingSize: {description: The old form of `ringHash.minimumRingSize`., type: integer,
+                                        x-kubernetes-preserve-unknown-fields: true, minimum: 0, nullable: true}
                                     nullable: true
                                   localityLbSetting:
-                                    description: Either `distribute` or the other fields. All fields except `distribute` need
-                                      outlier detection.
+                                    description: Makes callers prefer the endpoints in their own subzone, zone and region.
                                     type: object
                                     x-kubernetes-preserve-unknown-fields: true
                                     properties:
                                       distribute:
-                                        description: '`LocalityLoadBalancerSetting.Distribute`: shares in percent, by locality.'
+                                        description: 'Instead of the failover fields: fixed shares of traffic for each locality.'
                                         type: array
                                         items:
                                           type: object
                                           x-kubernetes-preserve-unknown-fields: true
                                           properties:
-                                            from: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                                            from: {description: 'The callers'' locality, as `region/zone/subzone`. It can
+                                                end with `*`, as in `europe/*`.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                                              nullable: true}
                                             to:
+                                              description: 'The percentage for each locality, as in `{europe/a: 80, europe/b:
+                                                20}`, with a sum of 100. Other localities get no traffic.'
                                               type: object
                                               x-kubernetes-preserve-unknown-fields: true
                                               additionalProperties: {type: integer, x-kubernetes-preserve-unknown-fields: true,
@@ -1107,85 +1366,105 @@ spec:
                                         x-kubernetes-preserve-unknown-fields: true
                                         nullable: true
                                       failover:
-                                        description: The region that gets the traffic if the endpoints of another region are
-                                          unhealthy.
+                                        description: The next region for the callers of each region. Without it, all other
+                                          regions are equal.
                                         type: array
                                         items:
                                           type: object
                                           x-kubernetes-preserve-unknown-fields: true
                                           properties:
-                                            from: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                                            to: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                                            from: {description: The callers' region., type: string, x-kubernetes-preserve-unknown-fields: true,
+                                              nullable: true}
+                                            to: {description: The region that they try next., type: string, x-kubernetes-preserve-unknown-fields: true,
+                                              nullable: true}
                                         x-kubernetes-preserve-unknown-fields: true
                                         nullable: true
                                       failoverPriority:
+                                        description: Labels that an endpoint should share with the caller, the most important
+                                          first. `KEY=VALUE` prefers a fixed value, as in `role=main`.
                                         type: array
                                         items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                         x-kubernetes-preserve-unknown-fields: true
                                         nullable: true
-                                      enabled: {type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                                      enabled: {description: 'With `false`, callers ignore localities.', type: boolean, x-kubernetes-preserve-unknown-fields: true,
+                                        nullable: true}
                                     nullable: true
                                   zoneAwareLbSetting:
-                                    description: Prefer endpoints of the same zone as long as they have capacity; without
-                                      `minClusterSize` the minimum is 6.
+                                    description: 'Instead of `localityLbSetting`: keeps requests in the caller''s zone, as
+                                      far as all endpoints still get the same load.'
                                     type: object
                                     x-kubernetes-preserve-unknown-fields: true
                                     properties:
-                                      enabled: {type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                                      enabled: {description: 'With `false`, callers ignore localities.', type: boolean, x-kubernetes-preserve-unknown-fields: true,
+                                        nullable: true}
                                       failover:
-                                        description: The region that gets the traffic if the endpoints of another region are
-                                          unhealthy.
+                                        description: The next region for the callers of each region. Without it, all other
+                                          regions are equal.
                                         type: array
                                         items:
                                           type: object
                                           x-kubernetes-preserve-unknown-fields: true
                                           properties:
-                                            from: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                                            to: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                                            from: {description: The callers' region., type: string, x-kubernetes-preserve-unknown-fields: true,
+                                              nullable: true}
+                                            to: {description: The region that they try next., type: string, x-kubernetes-preserve-unknown-fields: true,
+                                              nullable: true}
                                         x-kubernetes-preserve-unknown-fields: true
                                         nullable: true
                                       failoverPriority:
+                                        description: Labels that an endpoint should share with the caller, the most important
+                                          first. You cannot list those for the region or zone.
                                         type: array
                                         items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                         x-kubernetes-preserve-unknown-fields: true
                                         nullable: true
-                                      minClusterSize: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0,
-                                        maximum: 4294967295, nullable: true}
+                                      minClusterSize: {description: Callers ignore zones while the service has fewer healthy
+                                          endpoints than this. The default is 6., type: integer, x-kubernetes-preserve-unknown-fields: true,
+                                        minimum: 0, maximum: 4294967295, nullable: true}
                                     nullable: true
-                                  warmupDurationSecs: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string,
-                                    pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$",
-                                    x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                                  warmupDurationSecs: {description: 'The old form of `warmup.duration`, such as `60s`. A duration,
+                                      such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\\
+                                      .[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
+                                    nullable: true}
                                   warmup:
-                                    description: Slow start of a new endpoint; by default it begins with 10 percent, and aggression
-                                      is 1.
+                                    description: Raises a new endpoint's share of the traffic gradually (slow start).
                                     type: object
                                     x-kubernetes-preserve-unknown-fields: true
                                     properties:
-                                      duration: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
+                                      duration: {description: 'The time until the endpoint gets its full share, such as `1m`.
+                                          A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
                                           .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true}
-                                      minimumPercent: {type: number, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                                      aggression: {type: number, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                                      minimumPercent: {description: The percentage of its full share with which it starts.
+                                          The default is 10., type: number, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                                      aggression: {description: 'The shape of the increase: the default of 1 is linear, and
+                                          with a higher value, the share grows faster at first.', type: number, x-kubernetes-preserve-unknown-fields: true,
+                                        nullable: true}
                                     required: [duration]
                                     nullable: true
                                   backendUtilization:
-                                    description: '`LoadBalancerSettings.BackendUtilizationLB`: endpoints that report a higher
-                                      utilization get fewer requests. The defaults are 10 s, 3 min, 1 s and 0 percent. Without
-                                      metric names, only standard metrics count.'
+                                    description: Sends fewer requests to endpoints that report a high load in the header `endpoint-load-metrics`.
                                     type: object
                                     x-kubernetes-preserve-unknown-fields: true
                                     properties:
-                                      weightStabilizationPeriod: {description: 'A duration, such as 2s, 100ms or 1h30m.',
+                                      weightStabilizationPeriod: {description: 'How long an endpoint must have sent reports
+                                          before they count. The default is 10 s. A duration, such as 2s, 100ms or 1h30m.',
                                         type: string, pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BC\
                                           s|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                                      weightExpirationPeriod: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string,
-                                        pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$",
-                                        x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                                      weightUpdatePeriod: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string,
-                                        pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$",
-                                        x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                                      errorUtilizationPenaltyPercent: {type: integer, x-kubernetes-preserve-unknown-fields: true,
-                                        minimum: 0, maximum: 4294967295, nullable: true}
+                                      weightExpirationPeriod: {description: 'How long an endpoint''s last report counts. The
+                                          default is 3 minutes. A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
+                                          .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
+                                        nullable: true}
+                                      weightUpdatePeriod: {description: 'How often the proxy recalculates the weights. The
+                                          default is 1 s, and the minimum 100 ms. A duration, such as 2s, 100ms or 1h30m.',
+                                        type: string, pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BC\
+                                          s|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                                      errorUtilizationPenaltyPercent: {description: 'How much reported errors add to the load.
+                                          With 100, an endpoint that fails a tenth of its requests counts as 0.1 busier.',
+                                        type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295,
+                                        nullable: true}
                                       metricNamesForComputingUtilization:
+                                        description: The metrics whose highest value is the load if a report has no `application_utilization`.
+                                          Without them, only the standard metrics count.
                                         type: array
                                         items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                         x-kubernetes-preserve-unknown-fields: true
@@ -1193,190 +1472,251 @@ spec:
                                     nullable: true
                                 nullable: true
                               connectionPool:
-                                description: Limits and timeouts of the connections to a host.
+                                description: Limits and timeouts of connections and requests (a circuit breaker).
                                 type: object
                                 x-kubernetes-preserve-unknown-fields: true
                                 properties:
                                   tcp:
-                                    description: '`ConnectionPoolSettings.TCPSettings`. Absent values are Istio''s defaults;
-                                      they apply to each proxy.'
+                                    description: Limits and timeouts for all connections, including those that carry HTTP.
                                     type: object
                                     x-kubernetes-preserve-unknown-fields: true
                                     properties:
-                                      maxConnections: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
-                                        maximum: 2147483647, nullable: true}
-                                      connectTimeout: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string,
+                                      maxConnections: {description: 'The maximum number of connections, by default unlimited.
+                                          At the limit, HTTP requests wait, and TCP connections are rejected.', type: integer,
+                                        x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648, maximum: 2147483647,
+                                        nullable: true}
+                                      connectTimeout: {description: 'The time limit for connecting. The default is MeshConfig''s
+                                          `connectTimeout`, which is 10 s. A duration, such as 2s, 100ms or 1h30m.', type: string,
                                         pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$",
                                         x-kubernetes-preserve-unknown-fields: true, nullable: true}
                                       tcpKeepalive:
-                                        description: '`TCPSettings.TcpKeepalive`. Absent values come from MeshConfig, then
-                                          from the proxy: 3 probes, after 60 s, every 10 s.'
+                                        description: TCP keepalive probes, which detect dead connections and keep idle ones
+                                          open in firewalls.
                                         type: object
                                         x-kubernetes-preserve-unknown-fields: true
                                         properties:
-                                          probes: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0,
-                                            maximum: 4294967295, nullable: true}
-                                          time: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
+                                          probes: {description: The number of unanswered probes after which the connection
+                                              is closed. The default is 3., type: integer, x-kubernetes-preserve-unknown-fields: true,
+                                            minimum: 0, maximum: 4294967295, nullable: true}
+                                          time: {description: 'How long a connection is idle before the first probe. The default
+                                              is 60 s. A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
                                               .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
                                             nullable: true}
-                                          interval: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string,
-                                            pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$",
-                                            x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                                          interval: {description: 'The time between two probes. The default is 10 s. A duration,
+                                              such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
+                                              .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
+                                            nullable: true}
                                         nullable: true
-                                      maxConnectionDuration: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string,
-                                        pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$",
-                                        x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                                      idleTimeout: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string,
-                                        pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$",
-                                        x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                                      maxConnectionDuration: {description: 'The age at which the proxy ends a connection,
+                                          such as `30m`. By default, there is no limit. A duration, such as 2s, 100ms or 1h30m.',
+                                        type: string, pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BC\
+                                          s|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                                      idleTimeout: {description: 'Closes a connection after this time without data; `0s` means
+                                          never. The default is one hour, but TCP connections between sidecars then stay open.
+                                          A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
+                                          .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
+                                        nullable: true}
                                     nullable: true
                                   http:
-                                    description: '`ConnectionPoolSettings.HTTPSettings`.'
+                                    description: Limits and protocol settings for HTTP requests.
                                     type: object
                                     x-kubernetes-preserve-unknown-fields: true
                                     properties:
-                                      http1MaxPendingRequests: {type: integer, x-kubernetes-preserve-unknown-fields: true,
+                                      http1MaxPendingRequests: {description: 'The maximum number of requests that wait for
+                                          a connection, in any HTTP version; further ones get 503. The default is unlimited.',
+                                        type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648, maximum: 2147483647,
+                                        nullable: true}
+                                      http2MaxRequests: {description: 'The maximum number of active requests, in any HTTP
+                                          version; further ones get 503. The default is unlimited.', type: integer, x-kubernetes-preserve-unknown-fields: true,
                                         minimum: -2147483648, maximum: 2147483647, nullable: true}
-                                      http2MaxRequests: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
-                                        maximum: 2147483647, nullable: true}
-                                      maxRequestsPerConnection: {type: integer, x-kubernetes-preserve-unknown-fields: true,
+                                      maxRequestsPerConnection: {description: 'Closes a connection after this number of requests,
+                                          so 1 turns reuse off. The default is unlimited.', type: integer, x-kubernetes-preserve-unknown-fields: true,
                                         minimum: -2147483648, maximum: 2147483647, nullable: true}
-                                      maxRetries: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
-                                        maximum: 2147483647, nullable: true}
-                                      idleTimeout: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string,
-                                        pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$",
-                                        x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                                      maxRetries: {description: The maximum number of retries that are active at the same
+                                          time. The default is unlimited., type: integer, x-kubernetes-preserve-unknown-fields: true,
+                                        minimum: -2147483648, maximum: 2147483647, nullable: true}
+                                      idleTimeout: {description: 'Closes a connection after this time without requests; `0s`
+                                          means never. The default is `tcp.idleTimeout`, or else one hour. A duration, such
+                                          as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\\
+                                          .[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
+                                        nullable: true}
                                       h2UpgradePolicy:
+                                        description: With `UPGRADE`, the proxy sends HTTP/1.1 requests to the host over HTTP/2.
+                                          `DEFAULT` follows MeshConfig's `h2UpgradePolicy`.
                                         type: string
                                         enum: [DEFAULT, DO_NOT_UPGRADE, UPGRADE]
                                         x-kubernetes-preserve-unknown-fields: true
-                                      useClientProtocol: {type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                                      maxConcurrentStreams: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
-                                        maximum: 2147483647, nullable: true}
+                                      useClientProtocol: {description: Forwards each request in the HTTP version that the
+                                          client used., type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                                      maxConcurrentStreams: {description: The maximum number of concurrent requests on one
+                                          HTTP/2 connection. The default is the server's limit., type: integer, x-kubernetes-preserve-unknown-fields: true,
+                                        minimum: -2147483648, maximum: 2147483647, nullable: true}
                                       http2KeepAlive:
-                                        description: '`HTTPSettings.ConnectionKeepalive`: HTTP/2 pings.'
+                                        description: Pings that detect dead HTTP/2 connections. The proxy sends them only
+                                          if you set both fields.
                                         type: object
                                         x-kubernetes-preserve-unknown-fields: true
                                         properties:
-                                          interval: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string,
-                                            pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$",
-                                            x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                                          timeout: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string,
+                                          interval: {description: 'The time between two pings, such as `30s`. A duration,
+                                              such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
+                                              .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
+                                            nullable: true}
+                                          timeout: {description: 'How long the proxy waits for the reply before it closes
+                                              the connection, such as `5s`. A duration, such as 2s, 100ms or 1h30m.', type: string,
                                             pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$",
                                             x-kubernetes-preserve-unknown-fields: true, nullable: true}
                                         nullable: true
                                     nullable: true
                                 nullable: true
                               outlierDetection:
-                                description: 'When to eject an endpoint for some time. An empty block (`{}`) enables outlier
-                                  detection with Istio''s defaults: 5 consecutive errors, checked every 10 s, ejected for
-                                  30 s times the number of ejections, at most 10 % of the endpoints.'
+                                description: Temporarily stops using (ejects) an endpoint after consecutive errors. `{}` turns
+                                  it on with the defaults.
                                 type: object
                                 x-kubernetes-preserve-unknown-fields: true
                                 properties:
-                                  consecutiveErrors: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
-                                    maximum: 2147483647, nullable: true}
-                                  splitExternalLocalOriginErrors: {type: boolean, x-kubernetes-preserve-unknown-fields: true,
+                                  consecutiveErrors: {description: The old name of `consecutiveGatewayErrors`. It is ignored
+                                      if you set that field or `consecutive5xxErrors`., type: integer, x-kubernetes-preserve-unknown-fields: true,
+                                    minimum: -2147483648, maximum: 2147483647, nullable: true}
+                                  splitExternalLocalOriginErrors: {description: 'Counts connection failures and timeouts separately
+                                      from error responses, in `consecutiveLocalOriginFailures`.', type: boolean, x-kubernetes-preserve-unknown-fields: true,
                                     nullable: true}
-                                  consecutiveLocalOriginFailures: {type: integer, x-kubernetes-preserve-unknown-fields: true,
+                                  consecutiveLocalOriginFailures: {description: 'With `splitExternalLocalOriginErrors`, the
+                                      number of consecutive connection failures and timeouts that eject an endpoint. The default
+                                      is 5.', type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295,
+                                    nullable: true}
+                                  consecutiveGatewayErrors: {description: 'The number of consecutive 502, 503, 504 or missing
+                                      responses that eject an endpoint. By default, this check is off.', type: integer, x-kubernetes-preserve-unknown-fields: true,
                                     minimum: 0, maximum: 4294967295, nullable: true}
-                                  consecutiveGatewayErrors: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0,
-                                    maximum: 4294967295, nullable: true}
-                                  consecutive5xxErrors: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0,
-                                    maximum: 4294967295, nullable: true}
-                                  interval: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
+                                  consecutive5xxErrors: {description: 'The number of consecutive 5xx or missing responses
+                                      that eject an endpoint. The default is 5, and 0 turns this check off.', type: integer,
+                                    x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295, nullable: true}
+                                  interval: {description: 'How often the proxy checks whether ejected endpoints may return.
+                                      The default is 10 s. A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
                                       .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
                                     nullable: true}
-                                  baseEjectionTime: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string,
-                                    pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$",
-                                    x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                                  maxEjectionPercent: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
-                                    maximum: 2147483647, nullable: true}
-                                  minHealthPercent: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
-                                    maximum: 2147483647, nullable: true}
+                                  baseEjectionTime: {description: 'The length of the first ejection, by default 30 s. Each
+                                      further one lasts longer by this time, up to five minutes. A duration, such as 2s, 100ms
+                                      or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5\
+                                      s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                                  maxEjectionPercent: {description: The maximum percentage of endpoints that are ejected at
+                                      once. The default of 10 ejects none in a service with fewer than ten., type: integer,
+                                    x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648, maximum: 2147483647,
+                                    nullable: true}
+                                  minHealthPercent: {description: 'While a smaller percentage of the endpoints is healthy,
+                                      all get traffic again. The default of 0 turns this off.', type: integer, x-kubernetes-preserve-unknown-fields: true,
+                                    minimum: -2147483648, maximum: 2147483647, nullable: true}
                                   outlierDetectionHttpErrorCodes:
+                                    description: The HTTP statuses that count as errors, instead of all from 500.
                                     type: array
                                     items: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295}
                                     x-kubernetes-preserve-unknown-fields: true
                                     nullable: true
-                                  failurePercentageThreshold: {type: integer, x-kubernetes-preserve-unknown-fields: true,
-                                    minimum: 0, maximum: 4294967295, nullable: true, description: 'meshd does not support
-                                      this field yet: it has no effect.'}
+                                  failurePercentageThreshold: {description: 'Not supported. meshd ignores it, with a warning.',
+                                    type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295,
+                                    nullable: true}
                                 nullable: true
                               tls:
-                                description: TLS to a host. If this block is present, automatic mTLS is off.
+                                description: TLS to this port. Without it, proxies use mutual TLS with the endpoints that
+                                  support it.
                                 type: object
                                 x-kubernetes-preserve-unknown-fields: true
                                 properties:
                                   mode:
+                                    description: '`DISABLE` sends plaintext, `SIMPLE` uses TLS, and `MUTUAL` also sends your
+                                      client certificate. `ISTIO_MUTUAL` uses the mesh''s mutual TLS.'
                                     type: string
                                     enum: [DISABLE, SIMPLE, MUTUAL, ISTIO_MUTUAL]
                                     x-kubernetes-preserve-unknown-fields: true
-                                  clientCertificate: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                                  privateKey: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                                  caCertificates: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                                  credentialName: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                                  caCertCredentialName: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                                  clientCertificate: {description: 'For `MUTUAL`, the PEM file with the client certificate.',
+                                    type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                                  privateKey: {description: 'For `MUTUAL`, the PEM file with the client certificate''s key.',
+                                    type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                                  caCertificates: {description: The PEM file with the CAs that verify the server. The default
+                                      is the system trust store., type: string, x-kubernetes-preserve-unknown-fields: true,
+                                    nullable: true}
+                                  credentialName: {description: 'Instead of files: a Secret in the proxy''s namespace with
+                                      `ca.crt`, and for `MUTUAL` also `tls.crt` and `tls.key`. Sidecars use it only if the
+                                      DestinationRule has a `workloadSelector`.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                                    nullable: true}
+                                  caCertCredentialName: {description: A Secret whose `ca.crt` verifies the server. It takes
+                                      precedence over `caCertificates` and `credentialName`., type: string, x-kubernetes-preserve-unknown-fields: true,
+                                    nullable: true}
                                   subjectAltNames:
+                                    description: The server's certificate must have one of these names. The default is the
+                                      ServiceEntry's `subjectAltNames`, or else the server name or the service's host.
                                     type: array
                                     items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                     x-kubernetes-preserve-unknown-fields: true
                                     nullable: true
-                                  sni: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                                  insecureSkipVerify: {type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                                  caCrl: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                                  sni: {description: 'The server name (SNI) that the proxy sends. For `SIMPLE` and `MUTUAL`,
+                                      the default is the request''s host, or for TCP the service''s.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                                    nullable: true}
+                                  insecureSkipVerify: {description: 'With `true`, the proxy accepts any server certificate,
+                                      so an attacker can impersonate the server.', type: boolean, x-kubernetes-preserve-unknown-fields: true,
+                                    nullable: true}
+                                  caCrl: {description: A PEM file with revocation lists. Each CA in the server's chain then
+                                      needs a current list., type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                                 nullable: true
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         tunnel:
-                          description: '`TrafficPolicy.TunnelSettings`: sends the connections of TCP and TLS routes through
-                            another proxy. `protocol` is CONNECT or POST.'
+                          description: Uses the host as an HTTP proxy, through which TCP and TLS connections reach another
+                            server.
                           type: object
                           x-kubernetes-preserve-unknown-fields: true
                           properties:
-                            targetHost: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                            targetPort: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295}
-                            protocol: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                            targetHost: {description: The name or IP address of the server behind the HTTP proxy., type: string,
+                              x-kubernetes-preserve-unknown-fields: true}
+                            targetPort: {description: The port of that server., type: integer, x-kubernetes-preserve-unknown-fields: true,
+                              minimum: 0, maximum: 4294967295}
+                            protocol: {description: 'The method that opens the tunnel: `CONNECT` (the default) or `POST`.',
+                              type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                           required: [targetHost, targetPort]
                           nullable: true
                         proxyProtocol:
-                          description: '`TrafficPolicy.ProxyProtocol`: sends the client''s address to the host.'
+                          description: Sends the client's address at the start of each connection, with the PROXY protocol.
                           type: object
                           x-kubernetes-preserve-unknown-fields: true
                           properties:
                             version:
+                              description: '`V1` is the text format, and `V2` the binary one.'
                               type: string
                               enum: [V1, V2]
                               x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         retryBudget:
-                          description: '`TrafficPolicy.RetryBudget`: the maximum share of retries among the active requests.
-                            Without `percent` it is 20.'
+                          description: Limits retries to a share of the requests. It replaces `connectionPool.http.maxRetries`.
                           type: object
                           x-kubernetes-preserve-unknown-fields: true
                           properties:
-                            percent: {type: number, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                            minRetryConcurrency: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295,
+                            percent: {description: 'The maximum number of active retries, as a percentage of the active requests.
+                                The default is 20.', type: number, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                            minRetryConcurrency: {description: The number of concurrent retries that is always allowed. The
+                                default is 3., type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295,
                               nullable: true}
-                            budgetInterval: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
-                                .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
-                              nullable: true}
+                            budgetInterval: {description: 'Bases the percentage on all requests within this time, such as
+                                `10s`. By default, only the currently active ones count. A duration, such as 2s, 100ms or
+                                1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BC\
+                                s|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true, nullable: true}
                           nullable: true
                       nullable: true
                   required: [name]
                 x-kubernetes-preserve-unknown-fields: true
                 nullable: true
               exportTo:
+                description: 'The namespaces whose proxies can use this rule: names, `.` for this one, or `*` for all. The
+                  default is MeshConfig''s `defaultDestinationRuleExportTo`, which is all.'
                 type: array
                 items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                 x-kubernetes-preserve-unknown-fields: true
                 nullable: true
               workloadSelector:
-                description: '`istio.type.v1beta1`: workloads that have all of these labels.'
+                description: Restricts the rule to the callers in this namespace that have these labels.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
                 properties:
                   matchLabels:
+                    description: 'The labels that a workload must all have, such as `{app: reviews}`.'
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                     additionalProperties: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}

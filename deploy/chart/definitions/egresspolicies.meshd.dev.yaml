@@ -21,36 +21,37 @@ spec:
         x-kubernetes-preserve-unknown-fields: true
         properties:
           spec:
-            description: Only the workloads of `serviceAccounts` may call `host`. Each is `NAME` or `NAMESPACE/NAME`. Their
-              proxies add `keys` to HTTP requests for this host. A proxy sends them only over TLS, and only if it has verified
-              the server's certificate for the host. Otherwise it refuses the request. With `keys`, a `meshd intercept` may
-              call the host only with `allowIntercepts`, which gives the keys to the developer's machine. It applies to the
-              workloads of its namespace, and of those to which this namespace exports a ServiceEntry for the host. In the
-              root namespace it applies to all workloads. With several policies for a host, one must name the caller.
+            description: Limits who may call an external host, and adds an API key that the application never sees. It applies
+              to the workloads of its namespace, and of those to which this namespace exports a ServiceEntry for the host.
+              In the root namespace it applies to all workloads. With several policies for a host, one must name the caller.
             type: object
             x-kubernetes-preserve-unknown-fields: true
             properties:
-              host: {type: string, x-kubernetes-preserve-unknown-fields: true}
+              host: {description: 'The external host, such as `api.example.com`.', type: string, x-kubernetes-preserve-unknown-fields: true}
               serviceAccounts:
+                description: The workloads that may call it, each as `NAME` or `NAMESPACE/NAME`.
                 type: array
                 items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                 x-kubernetes-preserve-unknown-fields: true
                 nullable: true
               keys:
-                description: A request `header` whose value is `prefix`, followed by the key `credential` of a Secret in this
-                  namespace. It replaces the application's own header of this name.
+                description: Headers for the requests to this host. A proxy sends them only over TLS with a verified certificate,
+                  and otherwise refuses the request.
                 type: array
                 items:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
-                    header: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                    secret: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                    prefix: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                    header: {description: The name of the header., type: string, x-kubernetes-preserve-unknown-fields: true}
+                    secret: {description: 'A Secret of this namespace, whose key `credential` has the value.', type: string,
+                      x-kubernetes-preserve-unknown-fields: true}
+                    prefix: {description: 'The text before the value, such as `"Bearer "`.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                      nullable: true}
                   required: [header, secret]
                 x-kubernetes-preserve-unknown-fields: true
                 nullable: true
-              allowIntercepts: {type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+              allowIntercepts: {description: Whether `meshd intercept` may call a host with `keys`. This gives the keys to
+                  the developer's machine., type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
             required: [host]
           status: {type: object, x-kubernetes-preserve-unknown-fields: true}
     subresources:

@@ -25,23 +25,26 @@ spec:
         x-kubernetes-preserve-unknown-fields: true
         properties:
           spec:
-            description: The controller that implements the Gateways of a class.
+            description: Defines a class of Gateways that meshd serves, with shared settings for their proxies in Kubernetes.
             type: object
             x-kubernetes-preserve-unknown-fields: true
             properties:
-              controllerName: {type: string, x-kubernetes-preserve-unknown-fields: true}
+              controllerName: {description: '`meshd.dev/gateway-controller`. meshd also routes for Istio''s `istio.io/gateway-controller`,
+                  and ignores the Gateways of other controllers.', type: string, x-kubernetes-preserve-unknown-fields: true}
               parametersRef:
-                description: A ConfigMap with changes of the objects that a controller creates for each Gateway of a class.
+                description: A ConfigMap with patches for the Deployment and Service of each Gateway of a class. It needs
+                  a `namespace`.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
                 properties:
-                  group: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                  kind: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                  name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                  namespace: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                  group: {description: 'The resource''s API group: `""` for a ConfigMap or Secret.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                  kind: {description: 'The resource''s kind, such as `ConfigMap`.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                  name: {description: The resource's name., type: string, x-kubernetes-preserve-unknown-fields: true}
+                  namespace: {description: 'The resource''s namespace. For a Gateway, the default is its own, and any other
+                      needs a ReferenceGrant.', type: string, x-kubernetes-preserve-unknown-fields: true}
                 required: [group, kind, name]
-              description: {type: string, x-kubernetes-preserve-unknown-fields: true, description: This field has no effect
-                  in a mesh.}
+              description: {description: No effect. It concerns only Istio's own components or Kubernetes., type: string,
+                x-kubernetes-preserve-unknown-fields: true}
             required: [controllerName]
           status:
             type: object

@@ -25,83 +25,101 @@ spec:
         x-kubernetes-preserve-unknown-fields: true
         properties:
           spec:
-            description: The listeners of a gateway. The name or an address of the Gateway selects the gateway processes.
+            description: 'Opens ports of a gateway, to which HTTPRoutes and the other routes of the Gateway API attach. In
+              Kubernetes, meshd starts a proxy for each Gateway. Elsewhere, the gateways with the label `gateway.networking.k8s.io/gateway-name:
+              NAME` serve it, or else those with `istio: ingressgateway`.'
             type: object
             x-kubernetes-preserve-unknown-fields: true
             properties:
-              gatewayClassName: {type: string, x-kubernetes-preserve-unknown-fields: true}
+              gatewayClassName: {description: '`meshd`, `istio`, or the name of your own GatewayClass.', type: string, x-kubernetes-preserve-unknown-fields: true}
               listeners:
-                description: A port, its protocol, and the host that it serves; without a host it serves all hosts.
+                description: The ports to open, each with its protocol and host.
                 type: array
                 items:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
-                    name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                    port: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648, maximum: 2147483647}
-                    protocol: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                    hostname: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                    name: {description: 'A unique name, such as `https`, by which a route''s `sectionName` selects the listener.',
+                      type: string, x-kubernetes-preserve-unknown-fields: true}
+                    port: {description: The port that clients call., type: integer, x-kubernetes-preserve-unknown-fields: true,
+                      minimum: -2147483648, maximum: 2147483647}
+                    protocol: {description: '`HTTP`, `HTTPS`, `TLS` or `TCP`.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                    hostname: {description: 'The host to serve, such as `shop.example.com` or `*.example.com`. Without it,
+                        the listener serves all hosts.', type: string, x-kubernetes-preserve-unknown-fields: true}
                     tls:
-                      description: The TLS settings of a listener.
+                      description: The TLS settings of an `HTTPS` or `TLS` listener.
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                       properties:
                         mode:
+                          description: With `Terminate`, the gateway decrypts the traffic. With `Passthrough`, a `TLS` listener
+                            forwards it encrypted.
                           type: string
                           enum: [Terminate, Passthrough]
                           x-kubernetes-preserve-unknown-fields: true
                           default: Terminate
                         certificateRefs:
-                          description: A reference to a Secret. A Secret in another namespace needs a ReferenceGrant there.
+                          description: For `Terminate`, the Secret with `tls.crt` and `tls.key`, or two Secrets for an RSA
+                            and an ECDSA certificate.
                           type: array
                           items:
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             properties:
-                              name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                              group: {type: string, x-kubernetes-preserve-unknown-fields: true, default: ''}
-                              kind: {type: string, x-kubernetes-preserve-unknown-fields: true, default: Secret}
-                              namespace: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                              name: {description: The Secret's name., type: string, x-kubernetes-preserve-unknown-fields: true}
+                              group: {description: 'The API group, which is empty for a Secret.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                                default: ''}
+                              kind: {description: 'The kind, which must be `Secret`.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                                default: Secret}
+                              namespace: {description: 'The Secret''s namespace, by default that of this resource. Any other
+                                  namespace needs a ReferenceGrant.', type: string, x-kubernetes-preserve-unknown-fields: true}
                             required: [name]
                           x-kubernetes-preserve-unknown-fields: true
                         options:
+                          description: 'Istio''s options: `gateway.istio.io/tls-terminate-mode`, such as `MUTUAL` or `ISTIO_MUTUAL`,
+                            and `gateway.istio.io/tls-cipher-suites`, separated by commas.'
                           type: object
                           x-kubernetes-preserve-unknown-fields: true
                           additionalProperties: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                     allowedRoutes:
-                      description: The routes that a listener accepts.
+                      description: The routes that may attach to a listener. By default, those of its own namespace may.
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                       properties:
                         namespaces:
-                          description: The namespaces whose routes a listener accepts.
+                          description: The namespaces whose routes a listener accepts. The default is the listener's own.
                           type: object
                           x-kubernetes-preserve-unknown-fields: true
                           properties:
                             from:
+                              description: '`Same` accepts routes from the listener''s namespace, `All` from any, and `Selector`
+                                from those that `selector` matches.'
                               type: string
                               enum: [All, Selector, Same]
                               x-kubernetes-preserve-unknown-fields: true
                               default: Same
                             selector:
-                              description: Labels that an object must have; all conditions must hold.
+                              description: 'With `from: Selector`, the labels that a route''s namespace must have.'
                               type: object
                               x-kubernetes-preserve-unknown-fields: true
                               properties:
                                 matchLabels:
+                                  description: Labels that must have exactly these values.
                                   type: object
                                   x-kubernetes-preserve-unknown-fields: true
                                   additionalProperties: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                                 matchExpressions:
-                                  description: 'One condition on labels: In, NotIn, Exists or DoesNotExist.'
+                                  description: Further conditions, such as a choice of values or the absence of a label.
                                   type: array
                                   items:
                                     type: object
                                     x-kubernetes-preserve-unknown-fields: true
                                     properties:
-                                      key: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                                      operator: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                                      key: {description: The label's name., type: string, x-kubernetes-preserve-unknown-fields: true}
+                                      operator: {description: '`In` or `NotIn` compares the label with `values`. `Exists`
+                                          or `DoesNotExist` checks only whether it is set.', type: string, x-kubernetes-preserve-unknown-fields: true}
                                       values:
+                                        description: The values for `In` and `NotIn`.
                                         type: array
                                         items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                         x-kubernetes-preserve-unknown-fields: true
@@ -109,61 +127,67 @@ spec:
                                   x-kubernetes-preserve-unknown-fields: true
                           default: {from: Same}
                         kinds:
-                          description: A kind of route.
+                          description: The kinds of route to accept. The default is all that fit the listener's protocol.
                           type: array
                           items:
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             properties:
-                              kind: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                              group: {type: string, x-kubernetes-preserve-unknown-fields: true, default: gateway.networking.k8s.io}
+                              kind: {description: '`HTTPRoute`, `GRPCRoute`, `TLSRoute` or `TCPRoute`.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                              group: {description: The API group of the kind. Keep the default., type: string, x-kubernetes-preserve-unknown-fields: true,
+                                default: gateway.networking.k8s.io}
                             required: [kind]
                           x-kubernetes-preserve-unknown-fields: true
                       default:
                         namespaces: {from: Same}
                     filters:
+                      description: Not supported. meshd rejects a resource that sets it.
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                       additionalProperties: {x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                      description: meshd does not support this field yet, and rejects a resource that sets it.
                   required: [name, port, protocol]
                 x-kubernetes-preserve-unknown-fields: true
               addresses:
-                description: A requested address of a Gateway.
+                description: A fixed IP address for the gateway, or an existing Service whose gateways serve this resource.
                 type: array
                 items:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
-                    type: {type: string, x-kubernetes-preserve-unknown-fields: true, default: IPAddress}
-                    value: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                    routability: {type: string, x-kubernetes-preserve-unknown-fields: true, description: 'meshd does not support
-                        this field yet, and rejects a resource that sets it.'}
+                    type: {description: '`IPAddress` requests an IP address for the Service that meshd creates in Kubernetes.
+                        `Hostname` selects the gateways behind an existing Service.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                      default: IPAddress}
+                    value: {description: 'The IP address, or the host of the Service, such as `meshd-gateway.meshd-system.svc.cluster.local`.',
+                      type: string, x-kubernetes-preserve-unknown-fields: true}
+                    routability: {description: Not supported. meshd rejects a resource that sets it., type: string, x-kubernetes-preserve-unknown-fields: true}
                 x-kubernetes-preserve-unknown-fields: true
               infrastructure:
-                description: Metadata for the objects that a controller creates for a Gateway.
+                description: Customizes the Deployment and Service that meshd creates for a Gateway in Kubernetes.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
                 properties:
                   labels:
+                    description: Labels for these objects and their pods.
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                     additionalProperties: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                   annotations:
+                    description: Annotations for these objects and their pods, such as the settings of a cloud load balancer.
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                     additionalProperties: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                   parametersRef:
-                    description: A reference to an object of the same namespace.
+                    description: A ConfigMap in this namespace with patches for these objects, under keys such as `deployment`
+                      and `service`.
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                     properties:
-                      group: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                      kind: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                      name: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                      group: {description: 'The resource''s API group: `""` for a ConfigMap or Service.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                      kind: {description: The resource's kind., type: string, x-kubernetes-preserve-unknown-fields: true}
+                      name: {description: The resource's name., type: string, x-kubernetes-preserve-unknown-fields: true}
                     required: [group, kind, name]
               allowedListeners:
-                description: The ListenerSets that a Gateway accepts.
+                description: The ListenerSets that may add listeners to a Gateway. By default, none may.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
                 properties:
@@ -173,29 +197,34 @@ spec:
                     x-kubernetes-preserve-unknown-fields: true
                     properties:
                       from:
+                        description: '`Same` accepts ListenerSets from the Gateway''s namespace, `All` from any, `Selector`
+                          from those that `selector` matches, and `None` from none.'
                         type: string
                         enum: [All, Selector, Same, None]
                         x-kubernetes-preserve-unknown-fields: true
                         default: None
                       selector:
-                        description: Labels that an object must have; all conditions must hold.
+                        description: 'With `from: Selector`, the labels that a ListenerSet''s namespace must have.'
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
                         properties:
                           matchLabels:
+                            description: Labels that must have exactly these values.
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             additionalProperties: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                           matchExpressions:
-                            description: 'One condition on labels: In, NotIn, Exists or DoesNotExist.'
+                            description: Further conditions, such as a choice of values or the absence of a label.
                             type: array
                             items:
                               type: object
                               x-kubernetes-preserve-unknown-fields: true
                               properties:
-                                key: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                                operator: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                                key: {description: The label's name., type: string, x-kubernetes-preserve-unknown-fields: true}
+                                operator: {description: '`In` or `NotIn` compares the label with `values`. `Exists` or `DoesNotExist`
+                                    checks only whether it is set.', type: string, x-kubernetes-preserve-unknown-fields: true}
                                 values:
+                                  description: The values for `In` and `NotIn`.
                                   type: array
                                   items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                   x-kubernetes-preserve-unknown-fields: true
@@ -203,93 +232,107 @@ spec:
                             x-kubernetes-preserve-unknown-fields: true
                     default: {from: None}
               tls:
-                description: TLS settings for clients and for backends.
+                description: 'Client certificates: those that a gateway requires from clients, and the one that it sends to
+                  backends.'
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
                 properties:
                   backend:
-                    description: The certificate that the Gateway sends to backends.
+                    description: The client certificate that a gateway sends to backends that have a BackendTLSPolicy.
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                     properties:
                       clientCertificateRef:
-                        description: A reference to a Secret. A Secret in another namespace needs a ReferenceGrant there.
+                        description: The Secret with `tls.crt` and `tls.key`.
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
                         properties:
-                          name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                          group: {type: string, x-kubernetes-preserve-unknown-fields: true, default: ''}
-                          kind: {type: string, x-kubernetes-preserve-unknown-fields: true, default: Secret}
-                          namespace: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          name: {description: The Secret's name., type: string, x-kubernetes-preserve-unknown-fields: true}
+                          group: {description: 'The API group, which is empty for a Secret.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                            default: ''}
+                          kind: {description: 'The kind, which must be `Secret`.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                            default: Secret}
+                          namespace: {description: 'The Secret''s namespace, by default that of this resource. Any other namespace
+                              needs a ReferenceGrant.', type: string, x-kubernetes-preserve-unknown-fields: true}
                         required: [name]
                   frontend:
-                    description: 'How the gateway verifies client certificates: on all ports, and on single ports.'
+                    description: Client certificates (mutual TLS) for the listeners that terminate TLS.
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                     properties:
                       default:
-                        description: How the gateway verifies client certificates.
+                        description: The settings for all ports that `perPort` does not list.
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
                         properties:
                           validation:
-                            description: The CAs that must have signed the client certificates.
+                            description: Requires clients to send a certificate from your CA. Without it, the gateway asks
+                              for none.
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             properties:
                               caCertificateRefs:
-                                description: A reference to an object. An object in another namespace needs a ReferenceGrant
-                                  there.
+                                description: The ConfigMap or Secret whose `ca.crt` has the CAs that verify clients.
                                 type: array
                                 items:
                                   type: object
                                   x-kubernetes-preserve-unknown-fields: true
                                   properties:
-                                    group: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                                    kind: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                                    name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                                    namespace: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                                    group: {description: 'The resource''s API group: `""` for a ConfigMap or Secret.', type: string,
+                                      x-kubernetes-preserve-unknown-fields: true}
+                                    kind: {description: 'The resource''s kind, such as `ConfigMap`.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                                    name: {description: The resource's name., type: string, x-kubernetes-preserve-unknown-fields: true}
+                                    namespace: {description: 'The resource''s namespace. For a Gateway, the default is its
+                                        own, and any other needs a ReferenceGrant.', type: string, x-kubernetes-preserve-unknown-fields: true}
                                   required: [group, kind, name]
                                 x-kubernetes-preserve-unknown-fields: true
                               mode:
+                                description: '`AllowValidOnly` rejects clients without a valid certificate. `AllowInsecureFallback`
+                                  accepts all clients, so the backends must verify them.'
                                 type: string
                                 enum: [AllowValidOnly, AllowInsecureFallback]
                                 x-kubernetes-preserve-unknown-fields: true
                                 default: AllowValidOnly
                             required: [caCertificateRefs]
                       perPort:
-                        description: How the gateway verifies client certificates on one port.
+                        description: Different settings for single ports.
                         type: array
                         items:
                           type: object
                           x-kubernetes-preserve-unknown-fields: true
                           properties:
-                            port: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648, maximum: 2147483647}
+                            port: {description: The port of the listeners., type: integer, x-kubernetes-preserve-unknown-fields: true,
+                              minimum: -2147483648, maximum: 2147483647}
                             tls:
-                              description: How the gateway verifies client certificates.
+                              description: The settings for this port, which replace `default`.
                               type: object
                               x-kubernetes-preserve-unknown-fields: true
                               properties:
                                 validation:
-                                  description: The CAs that must have signed the client certificates.
+                                  description: Requires clients to send a certificate from your CA. Without it, the gateway
+                                    asks for none.
                                   type: object
                                   x-kubernetes-preserve-unknown-fields: true
                                   properties:
                                     caCertificateRefs:
-                                      description: A reference to an object. An object in another namespace needs a ReferenceGrant
-                                        there.
+                                      description: The ConfigMap or Secret whose `ca.crt` has the CAs that verify clients.
                                       type: array
                                       items:
                                         type: object
                                         x-kubernetes-preserve-unknown-fields: true
                                         properties:
-                                          group: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                                          kind: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                                          name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                                          namespace: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                                          group: {description: 'The resource''s API group: `""` for a ConfigMap or Secret.',
+                                            type: string, x-kubernetes-preserve-unknown-fields: true}
+                                          kind: {description: 'The resource''s kind, such as `ConfigMap`.', type: string,
+                                            x-kubernetes-preserve-unknown-fields: true}
+                                          name: {description: The resource's name., type: string, x-kubernetes-preserve-unknown-fields: true}
+                                          namespace: {description: 'The resource''s namespace. For a Gateway, the default
+                                              is its own, and any other needs a ReferenceGrant.', type: string, x-kubernetes-preserve-unknown-fields: true}
                                         required: [group, kind, name]
                                       x-kubernetes-preserve-unknown-fields: true
                                     mode:
+                                      description: '`AllowValidOnly` rejects clients without a valid certificate. `AllowInsecureFallback`
+                                        accepts all clients, so the backends must verify them.'
                                       type: string
                                       enum: [AllowValidOnly, AllowInsecureFallback]
                                       x-kubernetes-preserve-unknown-fields: true
@@ -299,6 +342,7 @@ spec:
                         x-kubernetes-preserve-unknown-fields: true
                     required: [default]
               defaultScope:
+                description: 'With `All`, routes with `useDefaultGateways: All` attach to this Gateway without naming it.'
                 type: string
                 enum: [All, None]
                 x-kubernetes-preserve-unknown-fields: true

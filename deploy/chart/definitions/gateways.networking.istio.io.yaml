@@ -22,113 +22,155 @@ spec:
         x-kubernetes-preserve-unknown-fields: true
         properties:
           spec:
-            description: Servers for the gateway workloads that have the labels of `selector`.
+            description: Opens ports of a gateway for hosts, with their certificates. VirtualServices then route the traffic.
             type: object
             x-kubernetes-preserve-unknown-fields: true
             properties:
               servers:
-                description: 'One server: a port and its hosts.'
+                description: The ports to open, each with its hosts.
                 type: array
                 items:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
                     port:
-                      description: 'The port of a server. `protocol`: HTTP, HTTPS, GRPC, GRPC-WEB, HTTP2, MONGO, TCP or TLS.'
+                      description: The port on which the gateway listens, and its protocol.
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                       properties:
-                        number: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295,
-                          nullable: true}
-                        protocol: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                        name: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                        targetPort: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295,
-                          nullable: true}
+                        number: {description: 'The port number, such as 443.', type: integer, x-kubernetes-preserve-unknown-fields: true,
+                          minimum: 0, maximum: 4294967295, nullable: true}
+                        protocol: {description: '`HTTP`, `HTTPS`, `HTTP2`, `GRPC`, `GRPC-WEB`, `TLS`, `TCP` or `MONGO`.',
+                          type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                        name: {description: 'A name for the port, such as `https`. A Gateway''s port must have one.', type: string,
+                          x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                        targetPort: {description: 'An obsolete field, which meshd rejects. A Service maps ports to other ones.',
+                          type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295, nullable: true}
                     hosts:
+                      description: The hosts to serve, such as `shop.example.com`, `*.example.com` or `*`. `NAMESPACE/HOST`
+                        accepts only the VirtualServices of that namespace, and `./HOST` only those of the Gateway's.
                       type: array
                       items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                       x-kubernetes-preserve-unknown-fields: true
-                    bind: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                    bind: {description: The local IP address on which to listen. The default is all addresses., type: string,
+                      x-kubernetes-preserve-unknown-fields: true, nullable: true}
                     tls:
-                      description: The TLS settings of a server.
+                      description: The TLS settings, which `HTTPS` and `TLS` ports need. An `HTTP` port can have only `httpsRedirect`.
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                       properties:
-                        httpsRedirect: {type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                        httpsRedirect: {description: 'On an HTTP server, redirects all requests to HTTPS with status 301.',
+                          type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                         mode:
+                          description: '`SIMPLE` terminates TLS, `MUTUAL` also requires a client certificate, `OPTIONAL_MUTUAL`
+                            verifies one if it is sent, and `ISTIO_MUTUAL` accepts only the mesh''s proxies. `PASSTHROUGH`
+                            forwards encrypted connections by a VirtualService''s `tls` rules, and `AUTO_PASSTHROUGH` forwards
+                            those of sidecars in other networks.'
                           type: string
                           enum: [PASSTHROUGH, SIMPLE, MUTUAL, AUTO_PASSTHROUGH, ISTIO_MUTUAL, OPTIONAL_MUTUAL]
                           x-kubernetes-preserve-unknown-fields: true
-                        serverCertificate: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                        privateKey: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                        caCertificates: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                        caCrl: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                        credentialName: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                        serverCertificate: {description: The PEM file with the server's certificate and its chain., type: string,
+                          x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                        privateKey: {description: The PEM file with the certificate's key., type: string, x-kubernetes-preserve-unknown-fields: true,
+                          nullable: true}
+                        caCertificates: {description: The PEM file with the CAs that verify client certificates., type: string,
+                          x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                        caCrl: {description: 'A PEM file with revocation lists for client certificates. With `credentialName`,
+                            put them in the Secret''s `ca.crl` instead.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                          nullable: true}
+                        credentialName: {description: 'Instead of files: a Secret in the gateway''s namespace with `tls.crt`
+                            and `tls.key`, and with `ca.crt` to verify clients. A Sidecar cannot use Secrets.', type: string,
+                          x-kubernetes-preserve-unknown-fields: true, nullable: true}
                         credentialNames:
+                          description: 'Instead of `credentialName`: up to two Secrets, for an RSA and an ECDSA certificate.'
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
-                        caCertCredentialName: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                        caCertCredentialName: {description: A separate Secret whose `ca.crt` verifies client certificates.,
+                          type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                         tlsCertificates:
-                          description: '`ServerTLSSettings.TLSCertificate`: the files of one certificate, if there are several.'
+                          description: 'Instead of `serverCertificate` and `privateKey`: the files of up to two certificates,
+                            for RSA and ECDSA.'
                           type: array
                           items:
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             properties:
-                              serverCertificate: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                              privateKey: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                              caCertificates: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                              serverCertificate: {description: The PEM file with the certificate and its chain., type: string,
+                                x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                              privateKey: {description: The PEM file with the certificate's key., type: string, x-kubernetes-preserve-unknown-fields: true,
+                                nullable: true}
+                              caCertificates: {description: 'The PEM file with the CAs that verify clients. Only the first
+                                  one in the list is used, and only if the server has no `caCertificates` of its own.', type: string,
+                                x-kubernetes-preserve-unknown-fields: true, nullable: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         subjectAltNames:
+                          description: A client's certificate must have one of these names. Without them, any name is accepted.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         verifyCertificateSpki:
+                          description: Accepts only client certificates whose public key has one of these SHA-256 hashes,
+                            in base64, or that `verifyCertificateHash` lists.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         verifyCertificateHash:
+                          description: Accepts only client certificates that have one of these SHA-256 fingerprints, in hexadecimal,
+                            or whose key `verifyCertificateSpki` lists.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         minProtocolVersion:
+                          description: The oldest TLS version to accept; versions below 1.2 need `--envoy`. `TLS_AUTO` means
+                            1.2, unless MeshConfig's `tlsDefaults` (`meshMTLS` for `ISTIO_MUTUAL`) sets another.
                           type: string
                           enum: [TLS_AUTO, TLSV1_0, TLSV1_1, TLSV1_2, TLSV1_3]
                           x-kubernetes-preserve-unknown-fields: true
                         maxProtocolVersion:
+                          description: The newest TLS version to accept. `TLS_AUTO` means 1.3.
                           type: string
                           enum: [TLS_AUTO, TLSV1_0, TLSV1_1, TLSV1_2, TLSV1_3]
                           x-kubernetes-preserve-unknown-fields: true
                         cipherSuites:
+                          description: The cipher suites for TLS 1.2, such as `ECDHE-ECDSA-AES128-GCM-SHA256`. The default
+                            comes from MeshConfig's `tlsDefaults` (`meshMTLS` for `ISTIO_MUTUAL`).
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
-                        insecureSkipVerify: {type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                        insecureSkipVerify: {description: 'With `true`, the proxy accepts any client certificate without verifying
+                            it.', type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                         ecdhCurves:
+                          description: The curves for the key exchange, such as `X25519` and `P-256`. The default comes from
+                            MeshConfig's `tlsDefaults`.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         alpnProtocols:
+                          description: The protocols that the server offers in the handshake (ALPN). The default for HTTPS
+                            is `[h2, http/1.1]`.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                       nullable: true
-                    defaultEndpoint: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true, description: This
-                        field has no effect in a mesh.}
-                    name: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                    defaultEndpoint: {description: No effect. It concerns only Istio's own components or Kubernetes., type: string,
+                      x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                    name: {description: 'A name for your own reference, which must be unique in this Gateway.', type: string,
+                      x-kubernetes-preserve-unknown-fields: true, nullable: true}
                   required: [port, hosts]
                 x-kubernetes-preserve-unknown-fields: true
                 nullable: true
               selector:
+                description: 'The labels of the gateways that serve this resource, in any namespace, usually `{istio: ingressgateway}`.
+                  Without it, all gateways do.'
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
                 additionalProperties: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}

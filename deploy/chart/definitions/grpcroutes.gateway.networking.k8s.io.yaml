@@ -24,68 +24,81 @@ spec:
         x-kubernetes-preserve-unknown-fields: true
         properties:
           spec:
-            description: The rules of one or several hosts.
+            description: Routes gRPC calls by service, method or metadata, at a Gateway or between services.
             type: object
             x-kubernetes-preserve-unknown-fields: true
             properties:
               parentRefs:
-                description: 'The parent of a route: the listeners of a Gateway, or, for requests within the mesh, a Service.
-                  The `kind` ServiceEntry of `networking.istio.io` is an extension by Istio.'
+                description: The Gateways that use this route, or the services to whose callers it applies.
                 type: array
                 items:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
-                    name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                    group: {type: string, x-kubernetes-preserve-unknown-fields: true, default: gateway.networking.k8s.io}
-                    kind: {type: string, x-kubernetes-preserve-unknown-fields: true, default: Gateway}
-                    namespace: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                    sectionName: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                    port: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648, maximum: 2147483647}
+                    name: {description: The parent's name., type: string, x-kubernetes-preserve-unknown-fields: true}
+                    group: {description: 'The parent''s API group. Write `""` for a Service, and `networking.istio.io` for
+                        a ServiceEntry.', type: string, x-kubernetes-preserve-unknown-fields: true, default: gateway.networking.k8s.io}
+                    kind: {description: '`Gateway`, `ListenerSet`, `Service` or `ServiceEntry`.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                      default: Gateway}
+                    namespace: {description: 'The parent''s namespace, by default that of the route. A route for another namespace''s
+                        service applies only to the callers in the route''s namespace.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                    sectionName: {description: 'The name of one listener of the Gateway; without it, the route attaches to
+                        all that accept it. For a service, use `port` instead.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                    port: {description: Attaches the route only to this port of the parent., type: integer, x-kubernetes-preserve-unknown-fields: true,
+                      minimum: -2147483648, maximum: 2147483647}
                   required: [name]
                 x-kubernetes-preserve-unknown-fields: true
               hostnames:
+                description: The hosts to route at a Gateway, such as `api.example.com` or `*.example.com`. The default is
+                  all hosts of the listener.
                 type: array
                 items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                 x-kubernetes-preserve-unknown-fields: true
               rules:
-                description: What to do with calls that match any of the matches; without matches, with all calls.
+                description: The rules, of which the most specific match applies. Among equal ones, the first applies.
                 type: array
                 items:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
-                    name: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                    name: {description: 'A name for the rule, which appears in access logs. The default is `NAMESPACE.ROUTE.INDEX`.',
+                      type: string, x-kubernetes-preserve-unknown-fields: true}
                     matches:
-                      description: 'A condition on calls: all fields must match. Without a method, all methods match.'
+                      description: The rule applies if any of these conditions matches. Without conditions, it applies to
+                        all calls.
                       type: array
                       items:
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
                         properties:
                           method:
-                            description: A gRPC service, one of its methods, or one method name of any service.
+                            description: Matches the service and method. Without it, all calls match.
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             properties:
                               type:
+                                description: With `RegularExpression`, `service` and `method` are RE2 expressions.
                                 type: string
                                 enum: [Exact, RegularExpression]
                                 x-kubernetes-preserve-unknown-fields: true
                                 default: Exact
-                              service: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                              method: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                              service: {description: 'The service with its package, such as `shop.Orders`. Without it, all
+                                  services match.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                              method: {description: 'The method, such as `Create`. Without it, all methods match.', type: string,
+                                x-kubernetes-preserve-unknown-fields: true}
                           headers:
-                            description: A condition on a header. If several conditions have the same name, only the first
-                              counts.
+                            description: Conditions on the call's metadata, which must all match.
                             type: array
                             items:
                               type: object
                               x-kubernetes-preserve-unknown-fields: true
                               properties:
-                                name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                                value: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                                name: {description: 'The header''s name, in any case. If several conditions have the same
+                                    name, only the first counts.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                                value: {description: The value that the header must have., type: string, x-kubernetes-preserve-unknown-fields: true}
                                 type:
+                                  description: With `RegularExpression`, `value` is an RE2 expression that must match the
+                                    whole header.
                                   type: string
                                   enum: [Exact, RegularExpression]
                                   x-kubernetes-preserve-unknown-fields: true
@@ -94,255 +107,291 @@ spec:
                             x-kubernetes-preserve-unknown-fields: true
                       x-kubernetes-preserve-unknown-fields: true
                     filters:
-                      description: One change of a call or its response; `type` selects the field that has the settings.
+                      description: Header changes and mirrors for these calls.
                       type: array
                       items:
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
                         properties:
                           type:
+                            description: The kind of filter. Also set the field of the same name, such as `requestMirror`
+                              for `RequestMirror`.
                             type: string
                             enum: [RequestHeaderModifier, ResponseHeaderModifier, RequestMirror, ExtensionRef]
                             x-kubernetes-preserve-unknown-fields: true
                           requestHeaderModifier:
-                            description: 'Changes of headers: set, add, remove.'
+                            description: Changes the call's metadata before the proxy forwards it.
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             properties:
                               set:
-                                description: A header and its value.
+                                description: Headers that replace any existing ones of the same name.
                                 type: array
                                 items:
                                   type: object
                                   x-kubernetes-preserve-unknown-fields: true
                                   properties:
-                                    name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                                    value: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                                    name: {description: 'The header''s name, in any case. If a list repeats a name, only the
+                                        first entry counts.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                                    value: {description: The header's value., type: string, x-kubernetes-preserve-unknown-fields: true}
                                   required: [name, value]
                                 x-kubernetes-preserve-unknown-fields: true
                               add:
-                                description: A header and its value.
+                                description: Headers that are added after any existing ones of the same name.
                                 type: array
                                 items:
                                   type: object
                                   x-kubernetes-preserve-unknown-fields: true
                                   properties:
-                                    name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                                    value: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                                    name: {description: 'The header''s name, in any case. If a list repeats a name, only the
+                                        first entry counts.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                                    value: {description: The header's value., type: string, x-kubernetes-preserve-unknown-fields: true}
                                   required: [name, value]
                                 x-kubernetes-preserve-unknown-fields: true
                               remove:
+                                description: The names of the headers to remove.
                                 type: array
                                 items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                 x-kubernetes-preserve-unknown-fields: true
                           responseHeaderModifier:
-                            description: 'Changes of headers: set, add, remove.'
+                            description: Changes the response's headers before the client gets it.
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             properties:
                               set:
-                                description: A header and its value.
+                                description: Headers that replace any existing ones of the same name.
                                 type: array
                                 items:
                                   type: object
                                   x-kubernetes-preserve-unknown-fields: true
                                   properties:
-                                    name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                                    value: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                                    name: {description: 'The header''s name, in any case. If a list repeats a name, only the
+                                        first entry counts.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                                    value: {description: The header's value., type: string, x-kubernetes-preserve-unknown-fields: true}
                                   required: [name, value]
                                 x-kubernetes-preserve-unknown-fields: true
                               add:
-                                description: A header and its value.
+                                description: Headers that are added after any existing ones of the same name.
                                 type: array
                                 items:
                                   type: object
                                   x-kubernetes-preserve-unknown-fields: true
                                   properties:
-                                    name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                                    value: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                                    name: {description: 'The header''s name, in any case. If a list repeats a name, only the
+                                        first entry counts.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                                    value: {description: The header's value., type: string, x-kubernetes-preserve-unknown-fields: true}
                                   required: [name, value]
                                 x-kubernetes-preserve-unknown-fields: true
                               remove:
+                                description: The names of the headers to remove.
                                 type: array
                                 items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                 x-kubernetes-preserve-unknown-fields: true
                           requestMirror:
-                            description: 'A mirror: copies a share of the requests; without a share, all requests.'
+                            description: Sends copies of requests to another service, and discards its responses.
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             properties:
                               backendRef:
-                                description: 'The destination of requests: a Service or a host. The host (kind Hostname of
-                                  `networking.istio.io`) is an extension by Istio.'
+                                description: The service that gets the copies.
                                 type: object
                                 x-kubernetes-preserve-unknown-fields: true
                                 properties:
-                                  name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                                  group: {type: string, x-kubernetes-preserve-unknown-fields: true, default: ''}
-                                  kind: {type: string, x-kubernetes-preserve-unknown-fields: true, default: Service}
-                                  namespace: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                                  port: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
-                                    maximum: 2147483647}
+                                  name: {description: 'The Service''s name, or with `kind: Hostname` the host, such as `api.example.com`.',
+                                    type: string, x-kubernetes-preserve-unknown-fields: true}
+                                  group: {description: 'Empty for a Service, and `networking.istio.io` for a `Hostname`.',
+                                    type: string, x-kubernetes-preserve-unknown-fields: true, default: ''}
+                                  kind: {description: '`Service`, or `Hostname` for a host of a ServiceEntry.', type: string,
+                                    x-kubernetes-preserve-unknown-fields: true, default: Service}
+                                  namespace: {description: 'The Service''s namespace, by default that of the route. A gateway''s
+                                      route needs a ReferenceGrant in any other namespace.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                                  port: {description: 'The service''s port, which you must set.', type: integer, x-kubernetes-preserve-unknown-fields: true,
+                                    minimum: -2147483648, maximum: 2147483647}
                                 required: [name]
-                              percent: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 2147483647}
+                              percent: {description: 'The percentage of requests to copy. Without it or `fraction`, all are
+                                  copied.', type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 2147483647}
                               fraction:
-                                description: The fraction `numerator` / `denominator`.
+                                description: 'Instead of `percent`: the share as a fraction, which can be below 1 %.'
                                 type: object
                                 x-kubernetes-preserve-unknown-fields: true
                                 properties:
-                                  numerator: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 2147483647}
-                                  denominator: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
-                                    maximum: 2147483647, default: 100}
+                                  numerator: {description: How many requests out of `denominator` are selected., type: integer,
+                                    x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 2147483647}
+                                  denominator: {description: The total to which `numerator` refers., type: integer, x-kubernetes-preserve-unknown-fields: true,
+                                    minimum: -2147483648, maximum: 2147483647, default: 100}
                                 required: [numerator]
                             required: [backendRef]
                           extensionRef:
-                            description: A reference to an object of the same namespace. meshd supports this field only in
-                              part.
+                            description: Names another product's filter, which meshd cannot run, so the rule's calls fail.
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             properties:
-                              group: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                              kind: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                              name: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                              group: {description: 'The resource''s API group: `""` for a ConfigMap or Service.', type: string,
+                                x-kubernetes-preserve-unknown-fields: true}
+                              kind: {description: The resource's kind., type: string, x-kubernetes-preserve-unknown-fields: true}
+                              name: {description: The resource's name., type: string, x-kubernetes-preserve-unknown-fields: true}
                             required: [group, kind, name]
                         required: [type]
                       x-kubernetes-preserve-unknown-fields: true
                     backendRefs:
-                      description: One destination of a rule. It gets its weight's share of the sum of all weights.
+                      description: The services that get the calls, with their shares. Without them, the calls fail.
                       type: array
                       items:
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
                         properties:
-                          name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                          group: {type: string, x-kubernetes-preserve-unknown-fields: true, default: ''}
-                          kind: {type: string, x-kubernetes-preserve-unknown-fields: true, default: Service}
-                          namespace: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                          port: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648, maximum: 2147483647}
-                          weight: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 1000000,
-                            default: 1}
+                          name: {description: 'The Service''s name, or with `kind: Hostname` the host, such as `api.example.com`.',
+                            type: string, x-kubernetes-preserve-unknown-fields: true}
+                          group: {description: 'Empty for a Service, and `networking.istio.io` for a `Hostname`.', type: string,
+                            x-kubernetes-preserve-unknown-fields: true, default: ''}
+                          kind: {description: '`Service`, or `Hostname` for a host of a ServiceEntry.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                            default: Service}
+                          namespace: {description: 'The Service''s namespace, by default that of the route. A gateway''s route
+                              needs a ReferenceGrant in any other namespace.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                          port: {description: 'The service''s port, which you must set.', type: integer, x-kubernetes-preserve-unknown-fields: true,
+                            minimum: -2147483648, maximum: 2147483647}
+                          weight: {description: 'This destination''s share of the traffic, relative to the sum of all weights.
+                              With 0, it gets none.', type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0,
+                            maximum: 1000000, default: 1}
                           filters:
-                            description: One change of a call or its response; `type` selects the field that has the settings.
+                            description: Filters only for the calls that go to this destination. If the rule has several destinations,
+                              they can only change headers.
                             type: array
                             items:
                               type: object
                               x-kubernetes-preserve-unknown-fields: true
                               properties:
                                 type:
+                                  description: The kind of filter. Also set the field of the same name, such as `requestMirror`
+                                    for `RequestMirror`.
                                   type: string
                                   enum: [RequestHeaderModifier, ResponseHeaderModifier, RequestMirror, ExtensionRef]
                                   x-kubernetes-preserve-unknown-fields: true
                                 requestHeaderModifier:
-                                  description: 'Changes of headers: set, add, remove.'
+                                  description: Changes the call's metadata before the proxy forwards it.
                                   type: object
                                   x-kubernetes-preserve-unknown-fields: true
                                   properties:
                                     set:
-                                      description: A header and its value.
+                                      description: Headers that replace any existing ones of the same name.
                                       type: array
                                       items:
                                         type: object
                                         x-kubernetes-preserve-unknown-fields: true
                                         properties:
-                                          name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                                          value: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                                          name: {description: 'The header''s name, in any case. If a list repeats a name,
+                                              only the first entry counts.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                                          value: {description: The header's value., type: string, x-kubernetes-preserve-unknown-fields: true}
                                         required: [name, value]
                                       x-kubernetes-preserve-unknown-fields: true
                                     add:
-                                      description: A header and its value.
+                                      description: Headers that are added after any existing ones of the same name.
                                       type: array
                                       items:
                                         type: object
                                         x-kubernetes-preserve-unknown-fields: true
                                         properties:
-                                          name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                                          value: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                                          name: {description: 'The header''s name, in any case. If a list repeats a name,
+                                              only the first entry counts.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                                          value: {description: The header's value., type: string, x-kubernetes-preserve-unknown-fields: true}
                                         required: [name, value]
                                       x-kubernetes-preserve-unknown-fields: true
                                     remove:
+                                      description: The names of the headers to remove.
                                       type: array
                                       items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                       x-kubernetes-preserve-unknown-fields: true
                                 responseHeaderModifier:
-                                  description: 'Changes of headers: set, add, remove.'
+                                  description: Changes the response's headers before the client gets it.
                                   type: object
                                   x-kubernetes-preserve-unknown-fields: true
                                   properties:
                                     set:
-                                      description: A header and its value.
+                                      description: Headers that replace any existing ones of the same name.
                                       type: array
                                       items:
                                         type: object
                                         x-kubernetes-preserve-unknown-fields: true
                                         properties:
-                                          name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                                          value: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                                          name: {description: 'The header''s name, in any case. If a list repeats a name,
+                                              only the first entry counts.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                                          value: {description: The header's value., type: string, x-kubernetes-preserve-unknown-fields: true}
                                         required: [name, value]
                                       x-kubernetes-preserve-unknown-fields: true
                                     add:
-                                      description: A header and its value.
+                                      description: Headers that are added after any existing ones of the same name.
                                       type: array
                                       items:
                                         type: object
                                         x-kubernetes-preserve-unknown-fields: true
                                         properties:
-                                          name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                                          value: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                                          name: {description: 'The header''s name, in any case. If a list repeats a name,
+                                              only the first entry counts.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                                          value: {description: The header's value., type: string, x-kubernetes-preserve-unknown-fields: true}
                                         required: [name, value]
                                       x-kubernetes-preserve-unknown-fields: true
                                     remove:
+                                      description: The names of the headers to remove.
                                       type: array
                                       items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                       x-kubernetes-preserve-unknown-fields: true
                                 requestMirror:
-                                  description: 'A mirror: copies a share of the requests; without a share, all requests.'
+                                  description: Sends copies of requests to another service, and discards its responses.
                                   type: object
                                   x-kubernetes-preserve-unknown-fields: true
                                   properties:
                                     backendRef:
-                                      description: 'The destination of requests: a Service or a host. The host (kind Hostname
-                                        of `networking.istio.io`) is an extension by Istio.'
+                                      description: The service that gets the copies.
                                       type: object
                                       x-kubernetes-preserve-unknown-fields: true
                                       properties:
-                                        name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                                        group: {type: string, x-kubernetes-preserve-unknown-fields: true, default: ''}
-                                        kind: {type: string, x-kubernetes-preserve-unknown-fields: true, default: Service}
-                                        namespace: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                                        port: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
-                                          maximum: 2147483647}
+                                        name: {description: 'The Service''s name, or with `kind: Hostname` the host, such
+                                            as `api.example.com`.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                                        group: {description: 'Empty for a Service, and `networking.istio.io` for a `Hostname`.',
+                                          type: string, x-kubernetes-preserve-unknown-fields: true, default: ''}
+                                        kind: {description: '`Service`, or `Hostname` for a host of a ServiceEntry.', type: string,
+                                          x-kubernetes-preserve-unknown-fields: true, default: Service}
+                                        namespace: {description: 'The Service''s namespace, by default that of the route.
+                                            A gateway''s route needs a ReferenceGrant in any other namespace.', type: string,
+                                          x-kubernetes-preserve-unknown-fields: true}
+                                        port: {description: 'The service''s port, which you must set.', type: integer, x-kubernetes-preserve-unknown-fields: true,
+                                          minimum: -2147483648, maximum: 2147483647}
                                       required: [name]
-                                    percent: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 2147483647}
+                                    percent: {description: 'The percentage of requests to copy. Without it or `fraction`,
+                                        all are copied.', type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0,
+                                      maximum: 2147483647}
                                     fraction:
-                                      description: The fraction `numerator` / `denominator`.
+                                      description: 'Instead of `percent`: the share as a fraction, which can be below 1 %.'
                                       type: object
                                       x-kubernetes-preserve-unknown-fields: true
                                       properties:
-                                        numerator: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0,
-                                          maximum: 2147483647}
-                                        denominator: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
-                                          maximum: 2147483647, default: 100}
+                                        numerator: {description: How many requests out of `denominator` are selected., type: integer,
+                                          x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 2147483647}
+                                        denominator: {description: The total to which `numerator` refers., type: integer,
+                                          x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648, maximum: 2147483647,
+                                          default: 100}
                                       required: [numerator]
                                   required: [backendRef]
                                 extensionRef:
-                                  description: A reference to an object of the same namespace. meshd supports this field only
-                                    in part.
+                                  description: Names another product's filter, which meshd cannot run, so the rule's calls
+                                    fail.
                                   type: object
                                   x-kubernetes-preserve-unknown-fields: true
                                   properties:
-                                    group: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                                    kind: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                                    name: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                                    group: {description: 'The resource''s API group: `""` for a ConfigMap or Service.', type: string,
+                                      x-kubernetes-preserve-unknown-fields: true}
+                                    kind: {description: The resource's kind., type: string, x-kubernetes-preserve-unknown-fields: true}
+                                    name: {description: The resource's name., type: string, x-kubernetes-preserve-unknown-fields: true}
                                   required: [group, kind, name]
                               required: [type]
                             x-kubernetes-preserve-unknown-fields: true
                         required: [name]
                       x-kubernetes-preserve-unknown-fields: true
-                    sessionPersistence: {description: 'Session persistence: all requests of one session go to the same endpoint.
-                        `sessionName` and `cookieConfig` are the fields of the Gateway API up to 1.6; `cookie` and `header`
-                        are the fields of later versions.', type: object, x-kubernetes-preserve-unknown-fields: true}
+                    sessionPersistence: {description: Sends all requests of a session to the same endpoint (sticky sessions).,
+                      type: object, x-kubernetes-preserve-unknown-fields: true}
                 x-kubernetes-preserve-unknown-fields: true
               useDefaultGateways:
+                description: 'With `All`, the route also attaches to each Gateway with `defaultScope: All` that accepts it.'
                 type: string
                 enum: [All, None]
                 x-kubernetes-preserve-unknown-fields: true

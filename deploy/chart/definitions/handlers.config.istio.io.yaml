@@ -21,52 +21,62 @@ spec:
         x-kubernetes-preserve-unknown-fields: true
         properties:
           spec:
-            description: An adapter with its settings; `adapter` names an adapter that is a separate program.
+            description: 'The kind `handler`: an adapter with its settings. Each built-in adapter is also a kind of its own,
+              whose `spec` has the fields of `params`.'
             type: object
             x-kubernetes-preserve-unknown-fields: true
             properties:
-              compiledAdapter: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-              params: {x-kubernetes-preserve-unknown-fields: true, nullable: true}
-              adapter: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+              compiledAdapter: {description: 'A built-in adapter: `denier`, `listchecker`, `memquota`, `redisquota`, `prometheus`,
+                  `stdio` or `fluentd`.', type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+              params: {description: The adapter's settings., x-kubernetes-preserve-unknown-fields: true, nullable: true}
+              adapter: {description: 'Instead of `compiledAdapter`: the name of an `adapter` resource, for an out-of-process
+                  adapter.', type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
               connection:
-                description: 'The address of an adapter: `host:port`.'
+                description: How proxies reach an out-of-process adapter.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
                 properties:
-                  address: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                  timeout: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
-                      .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
-                    nullable: true}
+                  address: {description: 'The adapter''s host and port, such as `keyval:9070`. A short name means a service
+                      of the handler''s namespace.', type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                  timeout: {description: 'The time limit of a call, after which the request gets 503. `0s` means 5 s. A duration,
+                      such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5\
+                      s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true, nullable: true}
                   authentication:
-                    description: Exactly one of the two fields.
+                    description: TLS for the connection to an adapter. Set one of the two fields.
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                     properties:
                       tls:
-                        description: TLS to an adapter, and a token for its authentication.
+                        description: Connects to an adapter over TLS, without a client certificate.
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
                         properties:
-                          caCertificates: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                          serverName: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                          oauth: {x-kubernetes-preserve-unknown-fields: true, nullable: true, description: 'meshd does not
-                              support this field yet: it has no effect.'}
-                          tokenPath: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true, description: 'meshd
-                              does not support this field yet: it has no effect.'}
-                          authHeader: {x-kubernetes-preserve-unknown-fields: true, nullable: true, description: 'meshd does
-                              not support this field yet: it has no effect.'}
-                          customHeader: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true, description: 'meshd
-                              does not support this field yet: it has no effect.'}
+                          caCertificates: {description: The PEM file with the CAs that verify the adapter. The default is
+                              the system trust store., type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                          serverName: {description: The server name (SNI) that proxies send and verify. The default is the
+                              host in `address`., type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                          oauth: {description: 'Not supported. meshd ignores it, with a warning.', x-kubernetes-preserve-unknown-fields: true,
+                            nullable: true}
+                          tokenPath: {description: 'Not supported. meshd ignores it, with a warning.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                            nullable: true}
+                          authHeader: {description: 'Not supported. meshd ignores it, with a warning.', x-kubernetes-preserve-unknown-fields: true,
+                            nullable: true}
+                          customHeader: {description: 'Not supported. meshd ignores it, with a warning.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                            nullable: true}
                         nullable: true
                       mutual:
-                        description: Mutual TLS to an adapter, with files on the machine of the proxy.
+                        description: Connects to an adapter over mutual TLS. `{}` uses the mesh's certificates.
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
                         properties:
-                          privateKey: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                          clientCertificate: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                          caCertificates: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                          serverName: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                          privateKey: {description: The PEM file with the key of `clientCertificate`., type: string, x-kubernetes-preserve-unknown-fields: true,
+                            nullable: true}
+                          clientCertificate: {description: The PEM file with the client certificate. The default is the proxy's
+                              mesh certificate., type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                          caCertificates: {description: 'With `clientCertificate`, the PEM file with the CAs that verify the
+                              adapter.', type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                          serverName: {description: The server name (SNI) that proxies send. The default is the host in `address`.,
+                            type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                         nullable: true
                     nullable: true
                 nullable: true

@@ -21,183 +21,205 @@ spec:
         x-kubernetes-preserve-unknown-fields: true
         properties:
           spec:
-            description: Changes requests before all policies and routes, and responses after them. All rules that match apply,
-              in their order. Each rule gets the request with the changes of the rules before it. Policies and routes use
-              the changed request. It applies to the workloads of its namespace that `selector` selects. In the root namespace
-              it applies to workloads of all namespaces.
+            description: Changes headers and URLs, compresses responses, or replaces error pages, for all routes of a workload.
+              It changes a request before all policies and routes, and a response after them.
             type: object
             x-kubernetes-preserve-unknown-fields: true
             properties:
               selector:
-                description: '`istio.type.v1beta1`: workloads that have all of these labels.'
+                description: Selects workloads by their labels. Without a selector or target, the resource applies to the
+                  whole namespace.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
                 properties:
                   matchLabels:
+                    description: 'The labels that a workload must all have, such as `{app: reviews}`.'
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                     additionalProperties: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                     nullable: true
                 nullable: true
               targetRefs:
-                description: The object that a policy applies to, instead of a selector.
+                description: A resource of the same namespace to which the policy applies, instead of a selector.
                 type: array
                 items:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
-                    kind: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                    name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                    group: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                    namespace: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                    kind: {description: '`Gateway`, `GatewayClass`, `Service` or `ServiceEntry`.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                    name: {description: The name of the resource., type: string, x-kubernetes-preserve-unknown-fields: true}
+                    group: {description: 'Its API group, such as `gateway.networking.k8s.io`. A Service has none.', type: string,
+                      x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                    namespace: {description: It must be empty., type: string, x-kubernetes-preserve-unknown-fields: true,
+                      nullable: true}
                   required: [kind, name]
                 x-kubernetes-preserve-unknown-fields: true
                 nullable: true
               rules:
-                description: Changes for requests that match one of `match`; without `match`, for all requests. The headers
-                  change first, then path and host. With `redirect` the proxy responds with a redirect, and no later rule,
-                  policy or route gets the request. New paths, hosts and header values may contain Envoy's command operators,
-                  such as `%REQ(x-tenant)%`. If several rules with `compression` match, the last one applies. The same is
-                  true for rules with an `errorPage` for the same status.
+                description: All rules that match apply in this order. Each gets the request as the earlier ones have changed
+                  it.
                 type: array
                 items:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
                     match:
-                      description: 'A condition on requests: all fields must match, as in the `match` of a VirtualService.'
+                      description: The rule applies if one of these matches. Without any, it applies to all requests.
                       type: array
                       items:
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
                         properties:
                           uri:
-                            description: Exactly one of the three fields. Without any (`{}`) it means "the value is present".
-                              `regex` is RE2 and must match the whole string.
+                            description: The path, without the query.
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             properties:
-                              exact: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                              prefix: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                              regex: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                              exact: {description: 'The whole text, with this case.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                                nullable: true}
+                              prefix: {description: The beginning of the text., type: string, x-kubernetes-preserve-unknown-fields: true,
+                                nullable: true}
+                              regex: {description: An RE2 expression that must match the whole text., type: string, x-kubernetes-preserve-unknown-fields: true,
+                                nullable: true}
                             nullable: true
-                          ignoreUriCase: {type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                          ignoreUriCase: {description: Whether `exact` and `prefix` of `uri` ignore case., type: boolean,
+                            x-kubernetes-preserve-unknown-fields: true, nullable: true}
                           method:
-                            description: Exactly one of the three fields. Without any (`{}`) it means "the value is present".
-                              `regex` is RE2 and must match the whole string.
+                            description: The HTTP method.
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             properties:
-                              exact: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                              prefix: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                              regex: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                              exact: {description: 'The whole text, with this case.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                                nullable: true}
+                              prefix: {description: The beginning of the text., type: string, x-kubernetes-preserve-unknown-fields: true,
+                                nullable: true}
+                              regex: {description: An RE2 expression that must match the whole text., type: string, x-kubernetes-preserve-unknown-fields: true,
+                                nullable: true}
                             nullable: true
                           scheme:
-                            description: Exactly one of the three fields. Without any (`{}`) it means "the value is present".
-                              `regex` is RE2 and must match the whole string.
+                            description: '`http` or `https`.'
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             properties:
-                              exact: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                              prefix: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                              regex: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                              exact: {description: 'The whole text, with this case.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                                nullable: true}
+                              prefix: {description: The beginning of the text., type: string, x-kubernetes-preserve-unknown-fields: true,
+                                nullable: true}
+                              regex: {description: An RE2 expression that must match the whole text., type: string, x-kubernetes-preserve-unknown-fields: true,
+                                nullable: true}
                             nullable: true
                           authority:
-                            description: Exactly one of the three fields. Without any (`{}`) it means "the value is present".
-                              `regex` is RE2 and must match the whole string.
+                            description: The Host header, with its port if the client sends one.
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             properties:
-                              exact: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                              prefix: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                              regex: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                              exact: {description: 'The whole text, with this case.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                                nullable: true}
+                              prefix: {description: The beginning of the text., type: string, x-kubernetes-preserve-unknown-fields: true,
+                                nullable: true}
+                              regex: {description: An RE2 expression that must match the whole text., type: string, x-kubernetes-preserve-unknown-fields: true,
+                                nullable: true}
                             nullable: true
                           headers:
+                            description: Conditions on headers, by their names in lower case.
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             additionalProperties:
-                              description: Exactly one of the three fields. Without any (`{}`) it means "the value is present".
-                                `regex` is RE2 and must match the whole string.
                               type: object
                               x-kubernetes-preserve-unknown-fields: true
                               properties:
-                                exact: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                                prefix: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                                regex: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                                exact: {description: 'The whole text, with this case.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                                  nullable: true}
+                                prefix: {description: The beginning of the text., type: string, x-kubernetes-preserve-unknown-fields: true,
+                                  nullable: true}
+                                regex: {description: An RE2 expression that must match the whole text., type: string, x-kubernetes-preserve-unknown-fields: true,
+                                  nullable: true}
                               nullable: true
                             nullable: true
                           withoutHeaders:
+                            description: Conditions on headers that must not hold.
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             additionalProperties:
-                              description: Exactly one of the three fields. Without any (`{}`) it means "the value is present".
-                                `regex` is RE2 and must match the whole string.
                               type: object
                               x-kubernetes-preserve-unknown-fields: true
                               properties:
-                                exact: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                                prefix: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                                regex: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                                exact: {description: 'The whole text, with this case.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                                  nullable: true}
+                                prefix: {description: The beginning of the text., type: string, x-kubernetes-preserve-unknown-fields: true,
+                                  nullable: true}
+                                regex: {description: An RE2 expression that must match the whole text., type: string, x-kubernetes-preserve-unknown-fields: true,
+                                  nullable: true}
                               nullable: true
                             nullable: true
                           queryParams:
+                            description: Conditions on query parameters, by their names.
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             additionalProperties:
-                              description: Exactly one of the three fields. Without any (`{}`) it means "the value is present".
-                                `regex` is RE2 and must match the whole string.
                               type: object
                               x-kubernetes-preserve-unknown-fields: true
                               properties:
-                                exact: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                                prefix: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                                regex: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                                exact: {description: 'The whole text, with this case.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                                  nullable: true}
+                                prefix: {description: The beginning of the text., type: string, x-kubernetes-preserve-unknown-fields: true,
+                                  nullable: true}
+                                regex: {description: An RE2 expression that must match the whole text., type: string, x-kubernetes-preserve-unknown-fields: true,
+                                  nullable: true}
                               nullable: true
                             nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                       nullable: true
                     headers:
-                      description: Changes of the headers of the request and of the response.
+                      description: Headers to set, add or remove in the request or response.
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                       properties:
                         request:
-                          description: 'Changes of headers, applied in this order: remove, set, add.'
+                          description: Changes the request before the proxy forwards it.
                           type: object
                           x-kubernetes-preserve-unknown-fields: true
                           properties:
                             set:
+                              description: Headers and their values, which replace any existing ones. A value can contain
+                                operators of the access log, such as `%REQ(x-user)%`.
                               type: object
                               x-kubernetes-preserve-unknown-fields: true
                               additionalProperties: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                               nullable: true
                             add:
+                              description: Headers and their values, which are added after any existing ones.
                               type: object
                               x-kubernetes-preserve-unknown-fields: true
                               additionalProperties: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                               nullable: true
                             remove:
+                              description: The names of the headers to remove.
                               type: array
                               items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                               x-kubernetes-preserve-unknown-fields: true
                               nullable: true
                           nullable: true
                         response:
-                          description: 'Changes of headers, applied in this order: remove, set, add.'
+                          description: Changes the response before the client gets it.
                           type: object
                           x-kubernetes-preserve-unknown-fields: true
                           properties:
                             set:
+                              description: Headers and their values, which replace any existing ones. A value can contain
+                                operators of the access log, such as `%REQ(x-user)%`.
                               type: object
                               x-kubernetes-preserve-unknown-fields: true
                               additionalProperties: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                               nullable: true
                             add:
+                              description: Headers and their values, which are added after any existing ones.
                               type: object
                               x-kubernetes-preserve-unknown-fields: true
                               additionalProperties: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                               nullable: true
                             remove:
+                              description: The names of the headers to remove.
                               type: array
                               items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                               x-kubernetes-preserve-unknown-fields: true
@@ -205,49 +227,60 @@ spec:
                           nullable: true
                       nullable: true
                     rewrite:
-                      description: Changes of path or authority before forwarding.
+                      description: A new path or host.
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                       properties:
-                        uri: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                        authority: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                        uri: {description: 'The new path. It replaces only the prefix if the rule matches by prefix (`/` without
+                            a `uri` match), and otherwise the whole path.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                          nullable: true}
+                        authority: {description: The new Host header., type: string, x-kubernetes-preserve-unknown-fields: true,
+                          nullable: true}
                         uriRegexRewrite:
-                          description: RE2 pattern and substitution (`\1`).
+                          description: 'Instead of `uri`: rewrites the path with a regular expression.'
                           type: object
                           x-kubernetes-preserve-unknown-fields: true
                           properties:
-                            match: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                            rewrite: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                            match: {description: 'The RE2 expression for the part of the path to replace, such as `^/users/(\d+)$`.',
+                              type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                            rewrite: {description: 'The replacement, in which `\1` is the first group, such as `/profiles/\1`.',
+                              type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                           nullable: true
                       nullable: true
                     redirect:
-                      description: Respond with a redirect. Fields that are not set keep the value of the request.
+                      description: Responds with a redirect. No later rule, policy or route gets the request.
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                       properties:
-                        uri: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                        authority: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                        port: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295,
+                        uri: {description: 'Replaces the whole path, as in `/new`.', type: string, x-kubernetes-preserve-unknown-fields: true,
                           nullable: true}
+                        authority: {description: 'Replaces the host, as in `www.example.com`.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                          nullable: true}
+                        port: {description: Replaces the port., type: integer, x-kubernetes-preserve-unknown-fields: true,
+                          minimum: 0, maximum: 4294967295, nullable: true}
                         derivePort:
+                          description: 'Instead of `port`: `FROM_PROTOCOL_DEFAULT` uses 80 or 443 according to `scheme`, and
+                            `FROM_REQUEST_PORT` uses the port that the client called.'
                           type: string
                           enum: [FROM_PROTOCOL_DEFAULT, FROM_REQUEST_PORT]
                           x-kubernetes-preserve-unknown-fields: true
-                        scheme: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                        redirectCode: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295,
+                        scheme: {description: 'Replaces the scheme, as in `https`.', type: string, x-kubernetes-preserve-unknown-fields: true,
                           nullable: true}
-                        prefixRewrite: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                        redirectCode: {description: 'The status: 301, 302, 303, 307 or 308. 0 means 301.', type: integer,
+                          x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295, nullable: true}
+                        prefixRewrite: {description: 'Instead of `uri`: replaces only the prefix that the rule''s `match`
+                            names, and keeps the rest of the path.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                          nullable: true}
                       nullable: true
                     compression:
-                      description: 'Compresses responses for clients that support it. Without `algorithms`, the proxy uses
-                        zstd and gzip. If a client accepts both equally, the first one is used. A proxy compresses with zstd
-                        only if its Python has it: version 3.14, or the package `zstandard`. `contentTypes` are content types
-                        such as `application/wasm` and `text/*`. Without them, the proxy compresses text, JSON, JavaScript
-                        and XML. Responses with fewer than `minLength` bytes are not compressed.'
+                      description: Compresses responses for clients that support it. If several rules set it, the last one
+                        applies.
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                       properties:
                         algorithms:
+                          description: By default zstd and gzip; if a client accepts both equally, the first is used. zstd
+                            needs Python 3.14 or the package `zstandard`.
                           type: array
                           items:
                             type: string
@@ -256,22 +289,24 @@ spec:
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         contentTypes:
+                          description: 'Types such as `application/wasm` and `text/*`. By default: text, JSON, JavaScript
+                            and XML.'
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
-                        minLength: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295,
-                          nullable: true}
+                        minLength: {description: Responses with fewer bytes are not compressed., type: integer, x-kubernetes-preserve-unknown-fields: true,
+                          minimum: 0, maximum: 4294967295, nullable: true}
                       nullable: true
                     errorPage:
-                      description: A page for browsers. It replaces the text of errors that the proxies of the mesh send themselves.
-                        Browsers are clients that accept `text/html`. Other clients still get the text. The proxy sends `html`
-                        without a change. Error responses of applications do not change.
+                      description: A page that browsers get for the errors of the mesh's proxies. Errors of applications do
+                        not change.
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                       properties:
-                        html: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                        html: {description: 'The page, which is sent unchanged.', type: string, x-kubernetes-preserve-unknown-fields: true}
                         statuses:
+                          description: The status codes for which it is sent.
                           type: array
                           items: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295}
                           x-kubernetes-preserve-unknown-fields: true

@@ -24,68 +24,82 @@ spec:
         x-kubernetes-preserve-unknown-fields: true
         properties:
           spec:
-            description: The rules of one or several hosts. If several rules match a request, the most specific one applies.
+            description: Routes HTTP requests by host, path or header, at a Gateway or between services.
             type: object
             x-kubernetes-preserve-unknown-fields: true
             properties:
               parentRefs:
-                description: 'The parent of a route: the listeners of a Gateway, or, for requests within the mesh, a Service.
-                  The `kind` ServiceEntry of `networking.istio.io` is an extension by Istio.'
+                description: The Gateways that use this route, or the services to whose callers it applies.
                 type: array
                 items:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
-                    name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                    group: {type: string, x-kubernetes-preserve-unknown-fields: true, default: gateway.networking.k8s.io}
-                    kind: {type: string, x-kubernetes-preserve-unknown-fields: true, default: Gateway}
-                    namespace: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                    sectionName: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                    port: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648, maximum: 2147483647}
+                    name: {description: The parent's name., type: string, x-kubernetes-preserve-unknown-fields: true}
+                    group: {description: 'The parent''s API group. Write `""` for a Service, and `networking.istio.io` for
+                        a ServiceEntry.', type: string, x-kubernetes-preserve-unknown-fields: true, default: gateway.networking.k8s.io}
+                    kind: {description: '`Gateway`, `ListenerSet`, `Service` or `ServiceEntry`.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                      default: Gateway}
+                    namespace: {description: 'The parent''s namespace, by default that of the route. A route for another namespace''s
+                        service applies only to the callers in the route''s namespace.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                    sectionName: {description: 'The name of one listener of the Gateway; without it, the route attaches to
+                        all that accept it. For a service, use `port` instead.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                    port: {description: Attaches the route only to this port of the parent., type: integer, x-kubernetes-preserve-unknown-fields: true,
+                      minimum: -2147483648, maximum: 2147483647}
                   required: [name]
                 x-kubernetes-preserve-unknown-fields: true
               hostnames:
+                description: The hosts to route at a Gateway, such as `shop.example.com` or `*.example.com`. The default is
+                  all hosts of the listener.
                 type: array
                 items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                 x-kubernetes-preserve-unknown-fields: true
               rules:
-                description: What to do with requests that match any of the matches; without matches, with all requests.
+                description: 'The rules, of which the most specific match applies: an exact path, then the longest prefix,
+                  then a regular expression. Among equal ones, the first applies.'
                 type: array
                 items:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
-                    name: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                    name: {description: 'A name for the rule, which appears in access logs. The default is `NAMESPACE.ROUTE.INDEX`.',
+                      type: string, x-kubernetes-preserve-unknown-fields: true}
                     matches:
-                      description: 'A condition on requests: all fields must match. Without a path, the prefix is `/`.'
+                      description: The rule applies if any of these conditions matches. Without conditions, it applies to
+                        all requests.
                       type: array
                       items:
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
                         properties:
                           path:
-                            description: A condition on the path.
+                            description: Matches the path. The default is the prefix `/`, which matches all.
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             properties:
                               type:
+                                description: How to compare the path. `PathPrefix` compares whole segments, so `/api` matches
+                                  `/api/users` but not `/apis`.
                                 type: string
                                 enum: [Exact, PathPrefix, RegularExpression]
                                 x-kubernetes-preserve-unknown-fields: true
                                 default: PathPrefix
-                              value: {type: string, x-kubernetes-preserve-unknown-fields: true, default: /}
+                              value: {description: 'The path, the prefix, or an RE2 expression that must match the whole path.',
+                                type: string, x-kubernetes-preserve-unknown-fields: true, default: /}
                             default: &id001 {type: PathPrefix, value: /}
                           headers:
-                            description: A condition on a header. If several conditions have the same name, only the first
-                              counts.
+                            description: Conditions on headers, which must all match.
                             type: array
                             items:
                               type: object
                               x-kubernetes-preserve-unknown-fields: true
                               properties:
-                                name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                                value: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                                name: {description: 'The header''s name, in any case. If several conditions have the same
+                                    name, only the first counts.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                                value: {description: The value that the header must have., type: string, x-kubernetes-preserve-unknown-fields: true}
                                 type:
+                                  description: With `RegularExpression`, `value` is an RE2 expression that must match the
+                                    whole header.
                                   type: string
                                   enum: [Exact, RegularExpression]
                                   x-kubernetes-preserve-unknown-fields: true
@@ -93,16 +107,18 @@ spec:
                               required: [name, value]
                             x-kubernetes-preserve-unknown-fields: true
                           queryParams:
-                            description: A condition on a query parameter. If several conditions have the same name, only
-                              the first counts.
+                            description: Conditions on query parameters, which must all match.
                             type: array
                             items:
                               type: object
                               x-kubernetes-preserve-unknown-fields: true
                               properties:
-                                name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                                value: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                                name: {description: 'The parameter''s name, which is case-sensitive. If several conditions
+                                    have the same name, only the first counts.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                                value: {description: The value that the parameter must have., type: string, x-kubernetes-preserve-unknown-fields: true}
                                 type:
+                                  description: With `RegularExpression`, `value` is an RE2 expression that must match the
+                                    parameter's whole value.
                                   type: string
                                   enum: [Exact, RegularExpression]
                                   x-kubernetes-preserve-unknown-fields: true
@@ -110,6 +126,7 @@ spec:
                               required: [name, value]
                             x-kubernetes-preserve-unknown-fields: true
                           method:
+                            description: Matches the method. Without it, all methods match.
                             type: string
                             enum: [GET, HEAD, POST, PUT, DELETE, CONNECT, OPTIONS, TRACE, PATCH]
                             x-kubernetes-preserve-unknown-fields: true
@@ -118,162 +135,187 @@ spec:
                       - &id002
                         path: *id001
                     filters:
-                      description: One change of a request or its response; `type` selects the field that has the settings.
+                      description: Header changes, redirects, rewrites, mirrors, CORS and authorization for these requests.
                       type: array
                       items:
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
                         properties:
                           type:
+                            description: The kind of filter. Also set the field of the same name, such as `urlRewrite` for
+                              `URLRewrite`.
                             type: string
                             enum: [RequestHeaderModifier, ResponseHeaderModifier, RequestMirror, RequestRedirect, URLRewrite,
                               ExtensionRef, ExternalAuth, CORS]
                             x-kubernetes-preserve-unknown-fields: true
                           requestHeaderModifier:
-                            description: 'Changes of headers: set, add, remove.'
+                            description: Changes the request's headers before the proxy forwards it.
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             properties:
                               set:
-                                description: A header and its value.
+                                description: Headers that replace any existing ones of the same name.
                                 type: array
                                 items:
                                   type: object
                                   x-kubernetes-preserve-unknown-fields: true
                                   properties:
-                                    name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                                    value: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                                    name: {description: 'The header''s name, in any case. If a list repeats a name, only the
+                                        first entry counts.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                                    value: {description: The header's value., type: string, x-kubernetes-preserve-unknown-fields: true}
                                   required: [name, value]
                                 x-kubernetes-preserve-unknown-fields: true
                               add:
-                                description: A header and its value.
+                                description: Headers that are added after any existing ones of the same name.
                                 type: array
                                 items:
                                   type: object
                                   x-kubernetes-preserve-unknown-fields: true
                                   properties:
-                                    name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                                    value: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                                    name: {description: 'The header''s name, in any case. If a list repeats a name, only the
+                                        first entry counts.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                                    value: {description: The header's value., type: string, x-kubernetes-preserve-unknown-fields: true}
                                   required: [name, value]
                                 x-kubernetes-preserve-unknown-fields: true
                               remove:
+                                description: The names of the headers to remove.
                                 type: array
                                 items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                 x-kubernetes-preserve-unknown-fields: true
                           responseHeaderModifier:
-                            description: 'Changes of headers: set, add, remove.'
+                            description: Changes the response's headers before the client gets it.
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             properties:
                               set:
-                                description: A header and its value.
+                                description: Headers that replace any existing ones of the same name.
                                 type: array
                                 items:
                                   type: object
                                   x-kubernetes-preserve-unknown-fields: true
                                   properties:
-                                    name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                                    value: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                                    name: {description: 'The header''s name, in any case. If a list repeats a name, only the
+                                        first entry counts.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                                    value: {description: The header's value., type: string, x-kubernetes-preserve-unknown-fields: true}
                                   required: [name, value]
                                 x-kubernetes-preserve-unknown-fields: true
                               add:
-                                description: A header and its value.
+                                description: Headers that are added after any existing ones of the same name.
                                 type: array
                                 items:
                                   type: object
                                   x-kubernetes-preserve-unknown-fields: true
                                   properties:
-                                    name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                                    value: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                                    name: {description: 'The header''s name, in any case. If a list repeats a name, only the
+                                        first entry counts.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                                    value: {description: The header's value., type: string, x-kubernetes-preserve-unknown-fields: true}
                                   required: [name, value]
                                 x-kubernetes-preserve-unknown-fields: true
                               remove:
+                                description: The names of the headers to remove.
                                 type: array
                                 items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                 x-kubernetes-preserve-unknown-fields: true
                           requestMirror:
-                            description: 'A mirror: copies a share of the requests; without a share, all requests.'
+                            description: Sends copies of requests to another service, and discards its responses.
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             properties:
                               backendRef:
-                                description: 'The destination of requests: a Service or a host. The host (kind Hostname of
-                                  `networking.istio.io`) is an extension by Istio.'
+                                description: The service that gets the copies.
                                 type: object
                                 x-kubernetes-preserve-unknown-fields: true
                                 properties:
-                                  name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                                  group: {type: string, x-kubernetes-preserve-unknown-fields: true, default: ''}
-                                  kind: {type: string, x-kubernetes-preserve-unknown-fields: true, default: Service}
-                                  namespace: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                                  port: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
-                                    maximum: 2147483647}
+                                  name: {description: 'The Service''s name, or with `kind: Hostname` the host, such as `api.example.com`.',
+                                    type: string, x-kubernetes-preserve-unknown-fields: true}
+                                  group: {description: 'Empty for a Service, and `networking.istio.io` for a `Hostname`.',
+                                    type: string, x-kubernetes-preserve-unknown-fields: true, default: ''}
+                                  kind: {description: '`Service`, or `Hostname` for a host of a ServiceEntry.', type: string,
+                                    x-kubernetes-preserve-unknown-fields: true, default: Service}
+                                  namespace: {description: 'The Service''s namespace, by default that of the route. A gateway''s
+                                      route needs a ReferenceGrant in any other namespace.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                                  port: {description: 'The service''s port, which you must set.', type: integer, x-kubernetes-preserve-unknown-fields: true,
+                                    minimum: -2147483648, maximum: 2147483647}
                                 required: [name]
-                              percent: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 2147483647}
+                              percent: {description: 'The percentage of requests to copy. Without it or `fraction`, all are
+                                  copied.', type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 2147483647}
                               fraction:
-                                description: The fraction `numerator` / `denominator`.
+                                description: 'Instead of `percent`: the share as a fraction, which can be below 1 %.'
                                 type: object
                                 x-kubernetes-preserve-unknown-fields: true
                                 properties:
-                                  numerator: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 2147483647}
-                                  denominator: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
-                                    maximum: 2147483647, default: 100}
+                                  numerator: {description: How many requests out of `denominator` are selected., type: integer,
+                                    x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 2147483647}
+                                  denominator: {description: The total to which `numerator` refers., type: integer, x-kubernetes-preserve-unknown-fields: true,
+                                    minimum: -2147483648, maximum: 2147483647, default: 100}
                                 required: [numerator]
                             required: [backendRef]
                           requestRedirect:
-                            description: Respond with a redirect. Fields that are not set keep the value of the request.
+                            description: Responds with a redirect. The rule then cannot have `backendRefs` or `urlRewrite`.
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             properties:
                               scheme:
+                                description: Replaces the scheme.
                                 type: string
                                 enum: [http, https]
                                 x-kubernetes-preserve-unknown-fields: true
-                              hostname: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                              hostname: {description: 'Replaces the host, as in `www.example.com`.', type: string, x-kubernetes-preserve-unknown-fields: true}
                               path:
-                                description: The new path.
+                                description: Replaces the path, or its prefix.
                                 type: object
                                 x-kubernetes-preserve-unknown-fields: true
                                 properties:
                                   type:
+                                    description: Selects which of the other two fields you set.
                                     type: string
                                     enum: [ReplaceFullPath, ReplacePrefixMatch]
                                     x-kubernetes-preserve-unknown-fields: true
-                                  replaceFullPath: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                                  replacePrefixMatch: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                                  replaceFullPath: {description: 'The new path, such as `/new`.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                                  replacePrefixMatch: {description: 'Replaces the prefix that the rule matched, so `/` removes
+                                      it. The rule''s matches must have the type `PathPrefix`.', type: string, x-kubernetes-preserve-unknown-fields: true}
                                 required: [type]
-                              port: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648, maximum: 2147483647}
-                              statusCode: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 301, maximum: 308,
-                                default: 302}
+                              port: {description: 'Replaces the port. The default is 80 or 443 if you set `scheme`, and otherwise
+                                  the port that the client called.', type: integer, x-kubernetes-preserve-unknown-fields: true,
+                                minimum: -2147483648, maximum: 2147483647}
+                              statusCode: {description: 'The status: 301, 302, 303, 307 or 308.', type: integer, x-kubernetes-preserve-unknown-fields: true,
+                                minimum: 301, maximum: 308, default: 302}
                           urlRewrite:
-                            description: Changes of path or host before forwarding.
+                            description: Changes the path or the host of a request before the proxy forwards it.
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             properties:
-                              hostname: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                              hostname: {description: The new Host header., type: string, x-kubernetes-preserve-unknown-fields: true}
                               path:
-                                description: The new path.
+                                description: Replaces the path, or its prefix.
                                 type: object
                                 x-kubernetes-preserve-unknown-fields: true
                                 properties:
                                   type:
+                                    description: Selects which of the other two fields you set.
                                     type: string
                                     enum: [ReplaceFullPath, ReplacePrefixMatch]
                                     x-kubernetes-preserve-unknown-fields: true
-                                  replaceFullPath: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                                  replacePrefixMatch: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                                  replaceFullPath: {description: 'The new path, such as `/new`.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                                  replacePrefixMatch: {description: 'Replaces the prefix that the rule matched, so `/` removes
+                                      it. The rule''s matches must have the type `PathPrefix`.', type: string, x-kubernetes-preserve-unknown-fields: true}
                                 required: [type]
                           cors:
-                            description: The origins that may send cross-origin requests (CORS).
+                            description: Lets web pages from other origins call this rule (CORS). The proxy answers all preflights
+                              itself.
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             properties:
                               allowOrigins:
+                                description: The origins that may call, such as `https://www.example.com`, `https://*.example.com`
+                                  or `*`.
                                 type: array
                                 items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                 x-kubernetes-preserve-unknown-fields: true
-                              allowCredentials: {type: boolean, x-kubernetes-preserve-unknown-fields: true}
+                              allowCredentials: {description: 'With `true`, pages may send cookies and other credentials.',
+                                type: boolean, x-kubernetes-preserve-unknown-fields: true}
                               allowMethods:
+                                description: The methods that pages may use; `"*"` allows all.
                                 type: array
                                 items:
                                   type: string
@@ -281,254 +323,305 @@ spec:
                                   x-kubernetes-preserve-unknown-fields: true
                                 x-kubernetes-preserve-unknown-fields: true
                               allowHeaders:
+                                description: The request headers that pages may send, such as `[authorization]`; `"*"` allows
+                                  all.
                                 type: array
                                 items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                 x-kubernetes-preserve-unknown-fields: true
                               exposeHeaders:
+                                description: The response headers that scripts may read, in addition to the basic ones.
                                 type: array
                                 items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                 x-kubernetes-preserve-unknown-fields: true
-                              maxAge: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648, maximum: 2147483647,
+                              maxAge: {description: The seconds for which a browser may cache the response to a preflight.,
+                                type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648, maximum: 2147483647,
                                 default: 5}
                           extensionRef:
-                            description: A reference to an object of the same namespace. meshd supports this field only in
-                              part.
+                            description: Names another product's filter, which meshd cannot run, so the rule's requests get
+                              500.
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             properties:
-                              group: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                              kind: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                              name: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                              group: {description: 'The resource''s API group: `""` for a ConfigMap or Service.', type: string,
+                                x-kubernetes-preserve-unknown-fields: true}
+                              kind: {description: The resource's kind., type: string, x-kubernetes-preserve-unknown-fields: true}
+                              name: {description: The resource's name., type: string, x-kubernetes-preserve-unknown-fields: true}
                             required: [group, kind, name]
                           externalAuth:
-                            description: An external authorizer, which must allow each request of a rule (GEP-1494).
+                            description: Asks an external authorizer about each request, and forwards only those that it allows.
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             properties:
                               protocol:
+                                description: An `HTTP` authorizer allows a request with status 200. A `GRPC` authorizer implements
+                                  Envoy's `envoy.service.auth.v3`.
                                 type: string
                                 enum: [HTTP, GRPC]
                                 x-kubernetes-preserve-unknown-fields: true
                               backendRef:
-                                description: 'The destination of requests: a Service or a host. The host (kind Hostname of
-                                  `networking.istio.io`) is an extension by Istio.'
+                                description: The authorizer's service.
                                 type: object
                                 x-kubernetes-preserve-unknown-fields: true
                                 properties:
-                                  name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                                  group: {type: string, x-kubernetes-preserve-unknown-fields: true, default: ''}
-                                  kind: {type: string, x-kubernetes-preserve-unknown-fields: true, default: Service}
-                                  namespace: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                                  port: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
-                                    maximum: 2147483647}
+                                  name: {description: 'The Service''s name, or with `kind: Hostname` the host, such as `api.example.com`.',
+                                    type: string, x-kubernetes-preserve-unknown-fields: true}
+                                  group: {description: 'Empty for a Service, and `networking.istio.io` for a `Hostname`.',
+                                    type: string, x-kubernetes-preserve-unknown-fields: true, default: ''}
+                                  kind: {description: '`Service`, or `Hostname` for a host of a ServiceEntry.', type: string,
+                                    x-kubernetes-preserve-unknown-fields: true, default: Service}
+                                  namespace: {description: 'The Service''s namespace, by default that of the route. A gateway''s
+                                      route needs a ReferenceGrant in any other namespace.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                                  port: {description: 'The service''s port, which you must set.', type: integer, x-kubernetes-preserve-unknown-fields: true,
+                                    minimum: -2147483648, maximum: 2147483647}
                                 required: [name]
                               grpc:
-                                description: The request headers that a gRPC authorizer gets; without a list, it gets all.
+                                description: 'The settings for an authorizer with `protocol: GRPC`.'
                                 type: object
                                 x-kubernetes-preserve-unknown-fields: true
                                 properties:
                                   allowedHeaders:
+                                    description: The request headers that the authorizer gets. The default is all.
                                     type: array
                                     items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                     x-kubernetes-preserve-unknown-fields: true
                               http:
-                                description: The prefix of the path for an HTTP authorizer, the headers that it gets, and
-                                  those that it may add to a request.
+                                description: 'The settings for an authorizer with `protocol: HTTP`.'
                                 type: object
                                 x-kubernetes-preserve-unknown-fields: true
                                 properties:
-                                  path: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                                  path: {description: 'A prefix for the path of each check, such as `/auth`. The request''s
+                                      own path follows it.', type: string, x-kubernetes-preserve-unknown-fields: true}
                                   allowedHeaders:
+                                    description: The request headers that the authorizer gets, in addition to `host` and `authorization`.
                                     type: array
                                     items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                     x-kubernetes-preserve-unknown-fields: true
                                   allowedResponseHeaders:
+                                    description: The headers of the authorizer's response that the proxy adds to an allowed
+                                      request. The default is all, except those that describe the response itself.
                                     type: array
                                     items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                     x-kubernetes-preserve-unknown-fields: true
                               forwardBody:
-                                description: The authorizer gets bodies up to this number of bytes, and longer ones are refused;
-                                  with 0, it gets no body.
+                                description: Sends the request's body to the authorizer.
                                 type: object
                                 x-kubernetes-preserve-unknown-fields: true
                                 properties:
-                                  maxSize: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 2147483647}
+                                  maxSize: {description: 'The maximum size of a body in bytes; a larger request gets 413.
+                                      With 0 or no value, the authorizer gets no body.', type: integer, x-kubernetes-preserve-unknown-fields: true,
+                                    minimum: 0, maximum: 2147483647}
                             required: [protocol, backendRef]
                         required: [type]
                       x-kubernetes-preserve-unknown-fields: true
                     backendRefs:
-                      description: One destination of a rule. It gets its weight's share of the sum of all weights.
+                      description: The services that get the requests, with their shares. Without them or a redirect, the
+                        response is 500.
                       type: array
                       items:
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
                         properties:
-                          name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                          group: {type: string, x-kubernetes-preserve-unknown-fields: true, default: ''}
-                          kind: {type: string, x-kubernetes-preserve-unknown-fields: true, default: Service}
-                          namespace: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                          port: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648, maximum: 2147483647}
-                          weight: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 1000000,
-                            default: 1}
+                          name: {description: 'The Service''s name, or with `kind: Hostname` the host, such as `api.example.com`.',
+                            type: string, x-kubernetes-preserve-unknown-fields: true}
+                          group: {description: 'Empty for a Service, and `networking.istio.io` for a `Hostname`.', type: string,
+                            x-kubernetes-preserve-unknown-fields: true, default: ''}
+                          kind: {description: '`Service`, or `Hostname` for a host of a ServiceEntry.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                            default: Service}
+                          namespace: {description: 'The Service''s namespace, by default that of the route. A gateway''s route
+                              needs a ReferenceGrant in any other namespace.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                          port: {description: 'The service''s port, which you must set.', type: integer, x-kubernetes-preserve-unknown-fields: true,
+                            minimum: -2147483648, maximum: 2147483647}
+                          weight: {description: 'This destination''s share of the traffic, relative to the sum of all weights.
+                              With 0, it gets none.', type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0,
+                            maximum: 1000000, default: 1}
                           filters:
-                            description: One change of a request or its response; `type` selects the field that has the settings.
+                            description: Filters only for the requests that go to this destination. If the rule has several
+                              destinations, they can only change headers.
                             type: array
                             items:
                               type: object
                               x-kubernetes-preserve-unknown-fields: true
                               properties:
                                 type:
+                                  description: The kind of filter. Also set the field of the same name, such as `urlRewrite`
+                                    for `URLRewrite`.
                                   type: string
                                   enum: [RequestHeaderModifier, ResponseHeaderModifier, RequestMirror, RequestRedirect, URLRewrite,
                                     ExtensionRef, ExternalAuth, CORS]
                                   x-kubernetes-preserve-unknown-fields: true
                                 requestHeaderModifier:
-                                  description: 'Changes of headers: set, add, remove.'
+                                  description: Changes the request's headers before the proxy forwards it.
                                   type: object
                                   x-kubernetes-preserve-unknown-fields: true
                                   properties:
                                     set:
-                                      description: A header and its value.
+                                      description: Headers that replace any existing ones of the same name.
                                       type: array
                                       items:
                                         type: object
                                         x-kubernetes-preserve-unknown-fields: true
                                         properties:
-                                          name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                                          value: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                                          name: {description: 'The header''s name, in any case. If a list repeats a name,
+                                              only the first entry counts.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                                          value: {description: The header's value., type: string, x-kubernetes-preserve-unknown-fields: true}
                                         required: [name, value]
                                       x-kubernetes-preserve-unknown-fields: true
                                     add:
-                                      description: A header and its value.
+                                      description: Headers that are added after any existing ones of the same name.
                                       type: array
                                       items:
                                         type: object
                                         x-kubernetes-preserve-unknown-fields: true
                                         properties:
-                                          name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                                          value: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                                          name: {description: 'The header''s name, in any case. If a list repeats a name,
+                                              only the first entry counts.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                                          value: {description: The header's value., type: string, x-kubernetes-preserve-unknown-fields: true}
                                         required: [name, value]
                                       x-kubernetes-preserve-unknown-fields: true
                                     remove:
+                                      description: The names of the headers to remove.
                                       type: array
                                       items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                       x-kubernetes-preserve-unknown-fields: true
                                 responseHeaderModifier:
-                                  description: 'Changes of headers: set, add, remove.'
+                                  description: Changes the response's headers before the client gets it.
                                   type: object
                                   x-kubernetes-preserve-unknown-fields: true
                                   properties:
                                     set:
-                                      description: A header and its value.
+                                      description: Headers that replace any existing ones of the same name.
                                       type: array
                                       items:
                                         type: object
                                         x-kubernetes-preserve-unknown-fields: true
                                         properties:
-                                          name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                                          value: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                                          name: {description: 'The header''s name, in any case. If a list repeats a name,
+                                              only the first entry counts.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                                          value: {description: The header's value., type: string, x-kubernetes-preserve-unknown-fields: true}
                                         required: [name, value]
                                       x-kubernetes-preserve-unknown-fields: true
                                     add:
-                                      description: A header and its value.
+                                      description: Headers that are added after any existing ones of the same name.
                                       type: array
                                       items:
                                         type: object
                                         x-kubernetes-preserve-unknown-fields: true
                                         properties:
-                                          name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                                          value: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                                          name: {description: 'The header''s name, in any case. If a list repeats a name,
+                                              only the first entry counts.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                                          value: {description: The header's value., type: string, x-kubernetes-preserve-unknown-fields: true}
                                         required: [name, value]
                                       x-kubernetes-preserve-unknown-fields: true
                                     remove:
+                                      description: The names of the headers to remove.
                                       type: array
                                       items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                       x-kubernetes-preserve-unknown-fields: true
                                 requestMirror:
-                                  description: 'A mirror: copies a share of the requests; without a share, all requests.'
+                                  description: Sends copies of requests to another service, and discards its responses.
                                   type: object
                                   x-kubernetes-preserve-unknown-fields: true
                                   properties:
                                     backendRef:
-                                      description: 'The destination of requests: a Service or a host. The host (kind Hostname
-                                        of `networking.istio.io`) is an extension by Istio.'
+                                      description: The service that gets the copies.
                                       type: object
                                       x-kubernetes-preserve-unknown-fields: true
                                       properties:
-                                        name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                                        group: {type: string, x-kubernetes-preserve-unknown-fields: true, default: ''}
-                                        kind: {type: string, x-kubernetes-preserve-unknown-fields: true, default: Service}
-                                        namespace: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                                        port: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
-                                          maximum: 2147483647}
+                                        name: {description: 'The Service''s name, or with `kind: Hostname` the host, such
+                                            as `api.example.com`.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                                        group: {description: 'Empty for a Service, and `networking.istio.io` for a `Hostname`.',
+                                          type: string, x-kubernetes-preserve-unknown-fields: true, default: ''}
+                                        kind: {description: '`Service`, or `Hostname` for a host of a ServiceEntry.', type: string,
+                                          x-kubernetes-preserve-unknown-fields: true, default: Service}
+                                        namespace: {description: 'The Service''s namespace, by default that of the route.
+                                            A gateway''s route needs a ReferenceGrant in any other namespace.', type: string,
+                                          x-kubernetes-preserve-unknown-fields: true}
+                                        port: {description: 'The service''s port, which you must set.', type: integer, x-kubernetes-preserve-unknown-fields: true,
+                                          minimum: -2147483648, maximum: 2147483647}
                                       required: [name]
-                                    percent: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 2147483647}
+                                    percent: {description: 'The percentage of requests to copy. Without it or `fraction`,
+                                        all are copied.', type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0,
+                                      maximum: 2147483647}
                                     fraction:
-                                      description: The fraction `numerator` / `denominator`.
+                                      description: 'Instead of `percent`: the share as a fraction, which can be below 1 %.'
                                       type: object
                                       x-kubernetes-preserve-unknown-fields: true
                                       properties:
-                                        numerator: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0,
-                                          maximum: 2147483647}
-                                        denominator: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
-                                          maximum: 2147483647, default: 100}
+                                        numerator: {description: How many requests out of `denominator` are selected., type: integer,
+                                          x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 2147483647}
+                                        denominator: {description: The total to which `numerator` refers., type: integer,
+                                          x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648, maximum: 2147483647,
+                                          default: 100}
                                       required: [numerator]
                                   required: [backendRef]
                                 requestRedirect:
-                                  description: Respond with a redirect. Fields that are not set keep the value of the request.
+                                  description: Responds with a redirect. The rule then cannot have `backendRefs` or `urlRewrite`.
                                   type: object
                                   x-kubernetes-preserve-unknown-fields: true
                                   properties:
                                     scheme:
+                                      description: Replaces the scheme.
                                       type: string
                                       enum: [http, https]
                                       x-kubernetes-preserve-unknown-fields: true
-                                    hostname: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                                    hostname: {description: 'Replaces the host, as in `www.example.com`.', type: string, x-kubernetes-preserve-unknown-fields: true}
                                     path:
-                                      description: The new path.
+                                      description: Replaces the path, or its prefix.
                                       type: object
                                       x-kubernetes-preserve-unknown-fields: true
                                       properties:
                                         type:
+                                          description: Selects which of the other two fields you set.
                                           type: string
                                           enum: [ReplaceFullPath, ReplacePrefixMatch]
                                           x-kubernetes-preserve-unknown-fields: true
-                                        replaceFullPath: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                                        replacePrefixMatch: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                                        replaceFullPath: {description: 'The new path, such as `/new`.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                                        replacePrefixMatch: {description: 'Replaces the prefix that the rule matched, so `/`
+                                            removes it. The rule''s matches must have the type `PathPrefix`.', type: string,
+                                          x-kubernetes-preserve-unknown-fields: true}
                                       required: [type]
-                                    port: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
-                                      maximum: 2147483647}
-                                    statusCode: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 301,
-                                      maximum: 308, default: 302}
+                                    port: {description: 'Replaces the port. The default is 80 or 443 if you set `scheme`,
+                                        and otherwise the port that the client called.', type: integer, x-kubernetes-preserve-unknown-fields: true,
+                                      minimum: -2147483648, maximum: 2147483647}
+                                    statusCode: {description: 'The status: 301, 302, 303, 307 or 308.', type: integer, x-kubernetes-preserve-unknown-fields: true,
+                                      minimum: 301, maximum: 308, default: 302}
                                 urlRewrite:
-                                  description: Changes of path or host before forwarding.
+                                  description: Changes the path or the host of a request before the proxy forwards it.
                                   type: object
                                   x-kubernetes-preserve-unknown-fields: true
                                   properties:
-                                    hostname: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                                    hostname: {description: The new Host header., type: string, x-kubernetes-preserve-unknown-fields: true}
                                     path:
-                                      description: The new path.
+                                      description: Replaces the path, or its prefix.
                                       type: object
                                       x-kubernetes-preserve-unknown-fields: true
                                       properties:
                                         type:
+                                          description: Selects which of the other two fields you set.
                                           type: string
                                           enum: [ReplaceFullPath, ReplacePrefixMatch]
                                           x-kubernetes-preserve-unknown-fields: true
-                                        replaceFullPath: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                                        replacePrefixMatch: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                                        replaceFullPath: {description: 'The new path, such as `/new`.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                                        replacePrefixMatch: {description: 'Replaces the prefix that the rule matched, so `/`
+                                            removes it. The rule''s matches must have the type `PathPrefix`.', type: string,
+                                          x-kubernetes-preserve-unknown-fields: true}
                                       required: [type]
                                 cors:
-                                  description: The origins that may send cross-origin requests (CORS).
+                                  description: Lets web pages from other origins call this rule (CORS). The proxy answers
+                                    all preflights itself.
                                   type: object
                                   x-kubernetes-preserve-unknown-fields: true
                                   properties:
                                     allowOrigins:
+                                      description: The origins that may call, such as `https://www.example.com`, `https://*.example.com`
+                                        or `*`.
                                       type: array
                                       items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                       x-kubernetes-preserve-unknown-fields: true
-                                    allowCredentials: {type: boolean, x-kubernetes-preserve-unknown-fields: true}
+                                    allowCredentials: {description: 'With `true`, pages may send cookies and other credentials.',
+                                      type: boolean, x-kubernetes-preserve-unknown-fields: true}
                                     allowMethods:
+                                      description: The methods that pages may use; `"*"` allows all.
                                       type: array
                                       items:
                                         type: string
@@ -536,114 +629,137 @@ spec:
                                         x-kubernetes-preserve-unknown-fields: true
                                       x-kubernetes-preserve-unknown-fields: true
                                     allowHeaders:
+                                      description: The request headers that pages may send, such as `[authorization]`; `"*"`
+                                        allows all.
                                       type: array
                                       items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                       x-kubernetes-preserve-unknown-fields: true
                                     exposeHeaders:
+                                      description: The response headers that scripts may read, in addition to the basic ones.
                                       type: array
                                       items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                       x-kubernetes-preserve-unknown-fields: true
-                                    maxAge: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
-                                      maximum: 2147483647, default: 5}
+                                    maxAge: {description: The seconds for which a browser may cache the response to a preflight.,
+                                      type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648, maximum: 2147483647,
+                                      default: 5}
                                 extensionRef:
-                                  description: A reference to an object of the same namespace. meshd supports this field only
-                                    in part.
+                                  description: Names another product's filter, which meshd cannot run, so the rule's requests
+                                    get 500.
                                   type: object
                                   x-kubernetes-preserve-unknown-fields: true
                                   properties:
-                                    group: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                                    kind: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                                    name: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                                    group: {description: 'The resource''s API group: `""` for a ConfigMap or Service.', type: string,
+                                      x-kubernetes-preserve-unknown-fields: true}
+                                    kind: {description: The resource's kind., type: string, x-kubernetes-preserve-unknown-fields: true}
+                                    name: {description: The resource's name., type: string, x-kubernetes-preserve-unknown-fields: true}
                                   required: [group, kind, name]
                                 externalAuth:
-                                  description: An external authorizer, which must allow each request of a rule (GEP-1494).
+                                  description: Asks an external authorizer about each request, and forwards only those that
+                                    it allows.
                                   type: object
                                   x-kubernetes-preserve-unknown-fields: true
                                   properties:
                                     protocol:
+                                      description: An `HTTP` authorizer allows a request with status 200. A `GRPC` authorizer
+                                        implements Envoy's `envoy.service.auth.v3`.
                                       type: string
                                       enum: [HTTP, GRPC]
                                       x-kubernetes-preserve-unknown-fields: true
                                     backendRef:
-                                      description: 'The destination of requests: a Service or a host. The host (kind Hostname
-                                        of `networking.istio.io`) is an extension by Istio.'
+                                      description: The authorizer's service.
                                       type: object
                                       x-kubernetes-preserve-unknown-fields: true
                                       properties:
-                                        name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                                        group: {type: string, x-kubernetes-preserve-unknown-fields: true, default: ''}
-                                        kind: {type: string, x-kubernetes-preserve-unknown-fields: true, default: Service}
-                                        namespace: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                                        port: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
-                                          maximum: 2147483647}
+                                        name: {description: 'The Service''s name, or with `kind: Hostname` the host, such
+                                            as `api.example.com`.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                                        group: {description: 'Empty for a Service, and `networking.istio.io` for a `Hostname`.',
+                                          type: string, x-kubernetes-preserve-unknown-fields: true, default: ''}
+                                        kind: {description: '`Service`, or `Hostname` for a host of a ServiceEntry.', type: string,
+                                          x-kubernetes-preserve-unknown-fields: true, default: Service}
+                                        namespace: {description: 'The Service''s namespace, by default that of the route.
+                                            A gateway''s route needs a ReferenceGrant in any other namespace.', type: string,
+                                          x-kubernetes-preserve-unknown-fields: true}
+                                        port: {description: 'The service''s port, which you must set.', type: integer, x-kubernetes-preserve-unknown-fields: true,
+                                          minimum: -2147483648, maximum: 2147483647}
                                       required: [name]
                                     grpc:
-                                      description: The request headers that a gRPC authorizer gets; without a list, it gets
-                                        all.
+                                      description: 'The settings for an authorizer with `protocol: GRPC`.'
                                       type: object
                                       x-kubernetes-preserve-unknown-fields: true
                                       properties:
                                         allowedHeaders:
+                                          description: The request headers that the authorizer gets. The default is all.
                                           type: array
                                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                           x-kubernetes-preserve-unknown-fields: true
                                     http:
-                                      description: The prefix of the path for an HTTP authorizer, the headers that it gets,
-                                        and those that it may add to a request.
+                                      description: 'The settings for an authorizer with `protocol: HTTP`.'
                                       type: object
                                       x-kubernetes-preserve-unknown-fields: true
                                       properties:
-                                        path: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                                        path: {description: 'A prefix for the path of each check, such as `/auth`. The request''s
+                                            own path follows it.', type: string, x-kubernetes-preserve-unknown-fields: true}
                                         allowedHeaders:
+                                          description: The request headers that the authorizer gets, in addition to `host`
+                                            and `authorization`.
                                           type: array
                                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                           x-kubernetes-preserve-unknown-fields: true
                                         allowedResponseHeaders:
+                                          description: The headers of the authorizer's response that the proxy adds to an
+                                            allowed request. The default is all, except those that describe the response itself.
                                           type: array
                                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                           x-kubernetes-preserve-unknown-fields: true
                                     forwardBody:
-                                      description: The authorizer gets bodies up to this number of bytes, and longer ones
-                                        are refused; with 0, it gets no body.
+                                      description: Sends the request's body to the authorizer.
                                       type: object
                                       x-kubernetes-preserve-unknown-fields: true
                                       properties:
-                                        maxSize: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 2147483647}
+                                        maxSize: {description: 'The maximum size of a body in bytes; a larger request gets
+                                            413. With 0 or no value, the authorizer gets no body.', type: integer, x-kubernetes-preserve-unknown-fields: true,
+                                          minimum: 0, maximum: 2147483647}
                                   required: [protocol, backendRef]
                               required: [type]
                             x-kubernetes-preserve-unknown-fields: true
                         required: [name]
                       x-kubernetes-preserve-unknown-fields: true
                     timeouts:
-                      description: Timeouts of the whole request and of one attempt; 0 means no timeout.
+                      description: Time limits for requests, which get 504 if they exceed one. By default, or with `0s`, there
+                        is none.
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                       properties:
-                        request: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
-                            .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true}
-                        backendRequest: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
-                            .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true}
+                        request: {description: 'The time limit for the whole response, including retries, such as `10s`. A
+                            duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\\
+                            .[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true}
+                        backendRequest: {description: 'The time limit of each attempt, which cannot be longer than `request`.
+                            A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\\
+                            .[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true}
                     retry:
-                      description: When to retry, and how often.
+                      description: When and how often to repeat a failed request. The default is MeshConfig's `defaultHttpRetryPolicy`,
+                        or else two retries after connection errors.
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                       properties:
                         codes:
+                          description: Statuses from 400 to 599 that also cause a retry, for all methods.
                           type: array
                           items: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648, maximum: 2147483647}
                           x-kubernetes-preserve-unknown-fields: true
-                        attempts: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 2147483647,
-                          default: 1}
-                        backoff: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
+                        attempts: {description: The maximum number of retries after the first attempt., type: integer, x-kubernetes-preserve-unknown-fields: true,
+                          minimum: 0, maximum: 2147483647, default: 1}
+                        backoff: {description: 'The minimum pause before a retry, such as `100ms`. Without it, the first pause
+                            is random, and at most 25 ms. A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
                             .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true}
-                    sessionPersistence: {description: 'Session persistence: all requests of one session go to the same endpoint.
-                        `sessionName` and `cookieConfig` are the fields of the Gateway API up to 1.6; `cookie` and `header`
-                        are the fields of later versions.', type: object, x-kubernetes-preserve-unknown-fields: true}
+                    sessionPersistence: {description: Sends all requests of a session to the same endpoint (sticky sessions).,
+                      type: object, x-kubernetes-preserve-unknown-fields: true}
                 x-kubernetes-preserve-unknown-fields: true
                 default:
                 - matches:
                   - *id002
               useDefaultGateways:
+                description: 'With `All`, the route also attaches to each Gateway with `defaultScope: All` that accepts it.'
                 type: string
                 enum: [All, None]
                 x-kubernetes-preserve-unknown-fields: true

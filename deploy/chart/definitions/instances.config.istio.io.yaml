@@ -21,15 +21,19 @@ spec:
         x-kubernetes-preserve-unknown-fields: true
         properties:
           spec:
-            description: The data that an adapter gets.
+            description: 'The kind `instance`: the data about a request that an adapter gets. Each built-in template is also
+              a kind of its own, whose `spec` has the fields of `params`.'
             type: object
             x-kubernetes-preserve-unknown-fields: true
             properties:
-              compiledTemplate: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-              params: {x-kubernetes-preserve-unknown-fields: true, nullable: true}
-              template: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-              attributeBindings: {x-kubernetes-preserve-unknown-fields: true, nullable: true, description: 'meshd does not
-                  support this field yet, and rejects a resource that sets it.'}
+              compiledTemplate: {description: 'A built-in template: `checknothing`, `listentry`, `quota`, `metric` or `logentry`.',
+                type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+              params: {description: 'The template''s fields, with an expression for each value.', x-kubernetes-preserve-unknown-fields: true,
+                nullable: true}
+              template: {description: 'Instead of `compiledTemplate`: the name of a `template` resource, for an out-of-process
+                  adapter.', type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+              attributeBindings: {description: Not supported. meshd rejects a resource that sets it., x-kubernetes-preserve-unknown-fields: true,
+                nullable: true}
           status: {type: object, x-kubernetes-preserve-unknown-fields: true}
     subresources:
       status: {}

@@ -25,92 +25,111 @@ spec:
         x-kubernetes-preserve-unknown-fields: true
         properties:
           spec:
-            description: Listeners that the gateway serves after the listeners of the Gateway itself.
+            description: Adds listeners to a shared Gateway, so that a team can manage its own hosts and certificates.
             type: object
             x-kubernetes-preserve-unknown-fields: true
             properties:
               parentRef:
-                description: The Gateway that gets these listeners. It must allow them (`allowedListeners`).
+                description: The Gateway that gets the listeners. Its `allowedListeners` must accept this namespace.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
                 properties:
-                  name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                  group: {type: string, x-kubernetes-preserve-unknown-fields: true, default: gateway.networking.k8s.io}
-                  kind: {type: string, x-kubernetes-preserve-unknown-fields: true, default: Gateway}
-                  namespace: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                  name: {description: The Gateway's name., type: string, x-kubernetes-preserve-unknown-fields: true}
+                  group: {description: The Gateway's API group. Keep the default., type: string, x-kubernetes-preserve-unknown-fields: true,
+                    default: gateway.networking.k8s.io}
+                  kind: {description: 'The parent''s kind, which must be `Gateway`.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                    default: Gateway}
+                  namespace: {description: The Gateway's namespace. The default is that of the ListenerSet., type: string,
+                    x-kubernetes-preserve-unknown-fields: true}
                 required: [name]
               listeners:
-                description: A port, its protocol, and the host that it serves; without a host it serves all hosts.
+                description: The listeners to add. In a conflict, those of the Gateway and of older ListenerSets take precedence.
                 type: array
                 items:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
-                    name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                    port: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648, maximum: 2147483647}
-                    protocol: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                    hostname: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                    name: {description: 'A unique name, such as `https`, by which a route''s `sectionName` selects the listener.',
+                      type: string, x-kubernetes-preserve-unknown-fields: true}
+                    port: {description: The port that clients call., type: integer, x-kubernetes-preserve-unknown-fields: true,
+                      minimum: -2147483648, maximum: 2147483647}
+                    protocol: {description: '`HTTP`, `HTTPS`, `TLS` or `TCP`.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                    hostname: {description: 'The host to serve, such as `shop.example.com` or `*.example.com`. Without it,
+                        the listener serves all hosts.', type: string, x-kubernetes-preserve-unknown-fields: true}
                     tls:
-                      description: The TLS settings of a listener.
+                      description: The TLS settings of an `HTTPS` or `TLS` listener.
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                       properties:
                         mode:
+                          description: With `Terminate`, the gateway decrypts the traffic. With `Passthrough`, a `TLS` listener
+                            forwards it encrypted.
                           type: string
                           enum: [Terminate, Passthrough]
                           x-kubernetes-preserve-unknown-fields: true
                           default: Terminate
                         certificateRefs:
-                          description: A reference to a Secret. A Secret in another namespace needs a ReferenceGrant there.
+                          description: For `Terminate`, the Secret with `tls.crt` and `tls.key`, or two Secrets for an RSA
+                            and an ECDSA certificate.
                           type: array
                           items:
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             properties:
-                              name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                              group: {type: string, x-kubernetes-preserve-unknown-fields: true, default: ''}
-                              kind: {type: string, x-kubernetes-preserve-unknown-fields: true, default: Secret}
-                              namespace: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                              name: {description: The Secret's name., type: string, x-kubernetes-preserve-unknown-fields: true}
+                              group: {description: 'The API group, which is empty for a Secret.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                                default: ''}
+                              kind: {description: 'The kind, which must be `Secret`.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                                default: Secret}
+                              namespace: {description: 'The Secret''s namespace, by default that of this resource. Any other
+                                  namespace needs a ReferenceGrant.', type: string, x-kubernetes-preserve-unknown-fields: true}
                             required: [name]
                           x-kubernetes-preserve-unknown-fields: true
                         options:
+                          description: 'Istio''s options: `gateway.istio.io/tls-terminate-mode`, such as `MUTUAL` or `ISTIO_MUTUAL`,
+                            and `gateway.istio.io/tls-cipher-suites`, separated by commas.'
                           type: object
                           x-kubernetes-preserve-unknown-fields: true
                           additionalProperties: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                     allowedRoutes:
-                      description: The routes that a listener accepts.
+                      description: The routes that may attach to a listener. By default, those of its own namespace may.
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                       properties:
                         namespaces:
-                          description: The namespaces whose routes a listener accepts.
+                          description: The namespaces whose routes a listener accepts. The default is the listener's own.
                           type: object
                           x-kubernetes-preserve-unknown-fields: true
                           properties:
                             from:
+                              description: '`Same` accepts routes from the listener''s namespace, `All` from any, and `Selector`
+                                from those that `selector` matches.'
                               type: string
                               enum: [All, Selector, Same]
                               x-kubernetes-preserve-unknown-fields: true
                               default: Same
                             selector:
-                              description: Labels that an object must have; all conditions must hold.
+                              description: 'With `from: Selector`, the labels that a route''s namespace must have.'
                               type: object
                               x-kubernetes-preserve-unknown-fields: true
                               properties:
                                 matchLabels:
+                                  description: Labels that must have exactly these values.
                                   type: object
                                   x-kubernetes-preserve-unknown-fields: true
                                   additionalProperties: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                                 matchExpressions:
-                                  description: 'One condition on labels: In, NotIn, Exists or DoesNotExist.'
+                                  description: Further conditions, such as a choice of values or the absence of a label.
                                   type: array
                                   items:
                                     type: object
                                     x-kubernetes-preserve-unknown-fields: true
                                     properties:
-                                      key: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                                      operator: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                                      key: {description: The label's name., type: string, x-kubernetes-preserve-unknown-fields: true}
+                                      operator: {description: '`In` or `NotIn` compares the label with `values`. `Exists`
+                                          or `DoesNotExist` checks only whether it is set.', type: string, x-kubernetes-preserve-unknown-fields: true}
                                       values:
+                                        description: The values for `In` and `NotIn`.
                                         type: array
                                         items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                         x-kubernetes-preserve-unknown-fields: true
@@ -118,23 +137,24 @@ spec:
                                   x-kubernetes-preserve-unknown-fields: true
                           default: {from: Same}
                         kinds:
-                          description: A kind of route.
+                          description: The kinds of route to accept. The default is all that fit the listener's protocol.
                           type: array
                           items:
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             properties:
-                              kind: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                              group: {type: string, x-kubernetes-preserve-unknown-fields: true, default: gateway.networking.k8s.io}
+                              kind: {description: '`HTTPRoute`, `GRPCRoute`, `TLSRoute` or `TCPRoute`.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                              group: {description: The API group of the kind. Keep the default., type: string, x-kubernetes-preserve-unknown-fields: true,
+                                default: gateway.networking.k8s.io}
                             required: [kind]
                           x-kubernetes-preserve-unknown-fields: true
                       default:
                         namespaces: {from: Same}
                     filters:
+                      description: Not supported. meshd rejects a resource that sets it.
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                       additionalProperties: {x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                      description: meshd does not support this field yet, and rejects a resource that sets it.
                   required: [name, port, protocol]
                 x-kubernetes-preserve-unknown-fields: true
             required: [parentRef, listeners]

@@ -21,18 +21,23 @@ spec:
         x-kubernetes-preserve-unknown-fields: true
         properties:
           spec:
-            description: 'An adapter that is a separate program: its templates, and the descriptor of its settings.'
+            description: 'The kind `adapter`: declares an adapter that runs as a gRPC server. Istio''s `mixgen` generates
+              it.'
             type: object
             x-kubernetes-preserve-unknown-fields: true
             properties:
               templates:
+                description: The names of the `template` resources that the adapter accepts.
                 type: array
                 items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                 x-kubernetes-preserve-unknown-fields: true
                 nullable: true
-              config: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-              sessionBased: {type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-              session_based: {type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+              config: {description: 'The definition of the adapter''s `params` in base64, as `mixgen` writes it.', type: string,
+                x-kubernetes-preserve-unknown-fields: true, nullable: true}
+              sessionBased: {description: 'Keep this `false` (`mixgen adapter -s=false`). With `true`, the adapter does not
+                  get its handler''s `params`.', type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+              session_based: {description: 'Keep this `false` (`mixgen adapter -s=false`). With `true`, the adapter does not
+                  get its handler''s `params`.', type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
               description: {x-kubernetes-preserve-unknown-fields: true, nullable: true}
               name: {x-kubernetes-preserve-unknown-fields: true, nullable: true}
           status: {type: object, x-kubernetes-preserve-unknown-fields: true}

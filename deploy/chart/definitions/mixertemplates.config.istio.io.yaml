@@ -21,11 +21,13 @@ spec:
         x-kubernetes-preserve-unknown-fields: true
         properties:
           spec:
-            description: 'The data that an adapter accepts: a descriptor that `mixgen` has created.'
+            description: 'The kind `template`: defines the data that an out-of-process adapter gets. Istio''s `mixgen` generates
+              it.'
             type: object
             x-kubernetes-preserve-unknown-fields: true
             properties:
-              descriptor: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+              descriptor: {description: 'The template''s message definitions in base64, as `mixgen` writes them.', type: string,
+                x-kubernetes-preserve-unknown-fields: true, nullable: true}
           status: {type: object, x-kubernetes-preserve-unknown-fields: true}
     subresources:
       status: {}

@@ -21,105 +21,119 @@ spec:
         x-kubernetes-preserve-unknown-fields: true
         properties:
           spec:
-            description: 'Requires a user and a password (HTTP basic authentication). Other requests get 401. Exactly one
-              field has the entries, each `USER:HASH` from `meshd password` or `htpasswd`: `users`, the key `auth` of the
-              `secret` in this namespace, or a `file` in the directory that the proxies got with `--lists`. Browsers keep
-              one password for each `realm`. Without `forwardHeader`, no application gets the credentials of these users,
-              at any path of the same hosts. `from`, `to` and `when` are those of an AuthorizationPolicy''s rule. Only requests
-              that match them need the password, in any spelling of their host and path. It applies to the workloads of its
-              namespace that `selector` selects. In the root namespace it applies to workloads of all namespaces, but these
-              need a `file`.'
+            description: Requires a user and a password (HTTP basic authentication). Other requests get 401. Set exactly one
+              of `users`, `secret` and `file`. In the root namespace, workloads of other namespaces need a `file`. `from`,
+              `to` and `when` limit the password to some requests.
             type: object
             x-kubernetes-preserve-unknown-fields: true
             properties:
               users:
+                description: Entries `USER:HASH`, from `meshd password` or `htpasswd`.
                 type: array
                 items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                 x-kubernetes-preserve-unknown-fields: true
                 nullable: true
-              secret: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-              file: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-              realm: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-              forwardHeader: {type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+              secret: {description: 'A Secret of this namespace, whose key `auth` has such entries.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                nullable: true}
+              file: {description: 'A file with such entries, in the directory that the proxies got with `--lists`. Its name
+                  ends in `htpasswd`.', type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+              realm: {description: The name under which browsers keep the password., type: string, x-kubernetes-preserve-unknown-fields: true,
+                nullable: true}
+              forwardHeader: {description: Whether the application gets the credentials. Otherwise they are removed at every
+                  path of the same hosts., type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
               from:
-                description: One alternative of `from`.
+                description: Selects requests by their caller. One entry must match; without any, every caller does.
                 type: array
                 items:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
                     source:
-                      description: A condition on the caller. All non-empty fields must match; a field matches if one of its
-                        values does.
+                      description: A condition on the caller.
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                       properties:
                         principals:
+                          description: Identities from mutual TLS, such as `cluster.local/ns/default/sa/web`.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         notPrincipals:
+                          description: Identities that the caller must not have.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         requestPrincipals:
+                          description: Users with a verified token, as `ISSUER/SUBJECT`. `*` matches every such user.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         notRequestPrincipals:
+                          description: Users whose token the request must not have. `*` matches requests without a verified
+                            token.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         namespaces:
+                          description: Namespaces of the caller, from mutual TLS.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         notNamespaces:
+                          description: Namespaces in which the caller must not be.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         serviceAccounts:
+                          description: Service accounts from mutual TLS, as `NAMESPACE/NAME`, or `NAME` in the policy's namespace.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         notServiceAccounts:
+                          description: Service accounts that the caller must not have.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         ipBlocks:
+                          description: Addresses or networks of the connection's peer, such as `192.0.2.0/24`.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         notIpBlocks:
+                          description: Addresses or networks that the peer must not have.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         remoteIpBlocks:
+                          description: Addresses or networks of the client, as trusted proxies report it.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         notRemoteIpBlocks:
+                          description: Addresses or networks that the client must not have.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         trustDomains:
+                          description: Trust domains of the caller's certificate, such as `cluster.local`.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         notTrustDomains:
+                          description: Trust domains to which the caller must not belong.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
@@ -128,53 +142,62 @@ spec:
                 x-kubernetes-preserve-unknown-fields: true
                 nullable: true
               to:
-                description: One alternative of `to`.
+                description: Selects requests by their host, port, method or path. One entry must match; without any, every
+                  request does.
                 type: array
                 items:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
                     operation:
-                      description: A condition on the request, evaluated as in `Source`.
+                      description: A condition on the request.
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                       properties:
                         hosts:
+                          description: Values of the Host header, in any case, such as `shop.example.com` or `*.example.com`.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         notHosts:
+                          description: Hosts that the request must not have.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         ports:
+                          description: Ports of the workload, in quotes, such as `"8080"`.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         notPorts:
+                          description: Ports to which the request must not go.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         methods:
+                          description: HTTP methods, such as `GET`. gRPC always uses `POST`.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         notMethods:
+                          description: Methods that the request must not have.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         paths:
+                          description: Paths without the query, such as `/admin`, `/admin/*` or `/users/{*}/keys`.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         notPaths:
+                          description: Paths that the request must not have.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
@@ -183,19 +206,24 @@ spec:
                 x-kubernetes-preserve-unknown-fields: true
                 nullable: true
               when:
-                description: The allowed or the forbidden values of an attribute.
+                description: Selects requests by further attributes. All entries must match.
                 type: array
                 items:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
-                    key: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                    key: {description: 'The attribute: `request.headers[NAME]`, `request.auth.claims[NAME]`, `request.auth.principal`,
+                        `request.auth.audiences`, `request.auth.presenter`, `source.ip`, `remote.ip`, `source.principal`,
+                        `source.namespace`, `source.serviceAccount`, `source.trustDomain`, `destination.ip`, `destination.port`
+                        or `connection.sni`.', type: string, x-kubernetes-preserve-unknown-fields: true}
                     values:
+                      description: The attribute must have one of these values.
                       type: array
                       items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                       x-kubernetes-preserve-unknown-fields: true
                       nullable: true
                     notValues:
+                      description: The attribute must have none of these values.
                       type: array
                       items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                       x-kubernetes-preserve-unknown-fields: true
@@ -204,27 +232,31 @@ spec:
                 x-kubernetes-preserve-unknown-fields: true
                 nullable: true
               selector:
-                description: '`istio.type.v1beta1`: workloads that have all of these labels.'
+                description: Selects workloads by their labels. Without a selector or target, the resource applies to the
+                  whole namespace.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
                 properties:
                   matchLabels:
+                    description: 'The labels that a workload must all have, such as `{app: reviews}`.'
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                     additionalProperties: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                     nullable: true
                 nullable: true
               targetRefs:
-                description: The object that a policy applies to, instead of a selector.
+                description: A resource of the same namespace to which the policy applies, instead of a selector.
                 type: array
                 items:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
-                    kind: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                    name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                    group: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                    namespace: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                    kind: {description: '`Gateway`, `GatewayClass`, `Service` or `ServiceEntry`.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                    name: {description: The name of the resource., type: string, x-kubernetes-preserve-unknown-fields: true}
+                    group: {description: 'Its API group, such as `gateway.networking.k8s.io`. A Service has none.', type: string,
+                      x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                    namespace: {description: It must be empty., type: string, x-kubernetes-preserve-unknown-fields: true,
+                      nullable: true}
                   required: [kind, name]
                 x-kubernetes-preserve-unknown-fields: true
                 nullable: true

@@ -22,40 +22,47 @@ spec:
         x-kubernetes-preserve-unknown-fields: true
         properties:
           spec:
-            description: The keys of `portLevelMtls` are the ports of the workload as text; the field needs a `selector`.
+            description: Requires mutual TLS from the callers of workloads, or admits plaintext.
             type: object
             x-kubernetes-preserve-unknown-fields: true
             properties:
               selector:
-                description: '`istio.type.v1beta1`: workloads that have all of these labels.'
+                description: Selects workloads by their labels. Without a selector or target, the resource applies to the
+                  whole namespace.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
                 properties:
                   matchLabels:
+                    description: 'The labels that a workload must all have, such as `{app: reviews}`.'
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                     additionalProperties: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                     nullable: true
                 nullable: true
               mtls:
-                description: Whether an inbound port accepts mTLS, plaintext, or both.
+                description: Whether callers need a certificate of the mesh.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
                 properties:
                   mode:
+                    description: '`STRICT` accepts only mutual TLS, `PERMISSIVE` also plaintext, and `DISABLE` only plaintext.
+                      `UNSET` inherits the mode of the namespace or mesh.'
                     type: string
                     enum: [UNSET, DISABLE, PERMISSIVE, STRICT]
                     x-kubernetes-preserve-unknown-fields: true
                 nullable: true
               portLevelMtls:
+                description: 'Other modes for single ports of the workload, such as `{"9090": {mode: PERMISSIVE}}`. It needs
+                  a `selector`.'
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
                 additionalProperties:
-                  description: Whether an inbound port accepts mTLS, plaintext, or both.
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
                     mode:
+                      description: '`STRICT` accepts only mutual TLS, `PERMISSIVE` also plaintext, and `DISABLE` only plaintext.
+                        `UNSET` inherits the mode of the namespace or mesh.'
                       type: string
                       enum: [UNSET, DISABLE, PERMISSIVE, STRICT]
                       x-kubernetes-preserve-unknown-fields: true

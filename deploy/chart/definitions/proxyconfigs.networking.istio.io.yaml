@@ -21,35 +21,41 @@ spec:
         x-kubernetes-preserve-unknown-fields: true
         properties:
           spec:
-            description: '`concurrency` applies to proxies that run with `--workers auto`; absent or 0 means all available
-              CPUs. `environmentVariables` are `proxyMetadata`.'
+            description: Changes the limits, log level and other settings of the proxies of a workload, a namespace or the
+              mesh.
             type: object
             x-kubernetes-preserve-unknown-fields: true
             properties:
               selector:
-                description: '`istio.type.v1beta1`: workloads that have all of these labels.'
+                description: The labels of the workloads in this namespace to which it applies. Without it, it applies to
+                  the whole namespace, or in the root namespace to the mesh.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
                 properties:
                   matchLabels:
+                    description: 'The labels that a workload must all have, such as `{app: reviews}`.'
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                     additionalProperties: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                     nullable: true
                 nullable: true
-              concurrency: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 2147483647, nullable: true}
+              concurrency: {description: 'The number of worker processes of injected proxies, and of others with `--workers
+                  auto`. 0 means one for each available CPU, which is also the default with `--workers auto`.', type: integer,
+                x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 2147483647, nullable: true}
               environmentVariables:
+                description: 'Variables for the proxies, such as `MESHD_SIDECAR_LOG_LEVEL: debug`. They are merged into MeshConfig''s
+                  `defaultConfig.proxyMetadata`.'
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
                 additionalProperties: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                 nullable: true
               image:
-                description: '`imageType`: default, debug or distroless. This field has no effect in a mesh.'
+                description: No effect. It concerns only Istio's own components or Kubernetes.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
                 properties:
-                  imageType: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true, description: This
-                      field has no effect in a mesh.}
+                  imageType: {description: No effect. It concerns only Istio's own components or Kubernetes., type: string,
+                    x-kubernetes-preserve-unknown-fields: true, nullable: true}
                 nullable: true
           status: {type: object, x-kubernetes-preserve-unknown-fields: true}
     subresources:

@@ -21,138 +21,160 @@ spec:
         x-kubernetes-preserve-unknown-fields: true
         properties:
           spec:
-            description: 'An amount for each consumer and period. All proxies of the mesh count together. `by` names attributes
-              of requests, as in a RateLimit: each combination of their values is one consumer. Without `by`, all requests
-              share the amount. `from`, `to` and `when` are those of an AuthorizationPolicy''s rule: the quota applies only
-              to requests that match them. A period begins at midnight in `timeZone` (by default UTC); a week begins on Monday.
-              A request uses `cost` of the amount. With `costHeader`, it uses the number that the application sends in this
-              response header. If the control plane does not answer, each proxy accepts requests up to the amount that was
-              left, or the whole amount for a consumer that it does not know, and reports them later. With `failureModeDeny`,
-              the proxies answer such requests with 503. The control plane counts, unless `redis` names a Redis server as
-              `HOST:PORT`. With `quotaHeaders`, every response contains the remaining amount, not only a rejection.'
+            description: Limits what each consumer may use in an hour, day, week or month. All proxies of the mesh count together.
+              `from`, `to` and `when` limit it to some requests.
             type: object
             x-kubernetes-preserve-unknown-fields: true
             properties:
-              amount: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295}
+              amount: {description: What a consumer may use in one period., type: integer, x-kubernetes-preserve-unknown-fields: true,
+                minimum: 0, maximum: 4294967295}
               per:
+                description: The period. A week begins on Monday.
                 type: string
                 enum: [hour, day, week, month]
                 x-kubernetes-preserve-unknown-fields: true
               selector:
-                description: '`istio.type.v1beta1`: workloads that have all of these labels.'
+                description: Selects workloads by their labels. Without a selector or target, the resource applies to the
+                  whole namespace.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
                 properties:
                   matchLabels:
+                    description: 'The labels that a workload must all have, such as `{app: reviews}`.'
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                     additionalProperties: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                     nullable: true
                 nullable: true
               targetRefs:
-                description: The object that a policy applies to, instead of a selector.
+                description: A resource of the same namespace to which the policy applies, instead of a selector.
                 type: array
                 items:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
-                    kind: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                    name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                    group: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                    namespace: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                    kind: {description: '`Gateway`, `GatewayClass`, `Service` or `ServiceEntry`.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                    name: {description: The name of the resource., type: string, x-kubernetes-preserve-unknown-fields: true}
+                    group: {description: 'Its API group, such as `gateway.networking.k8s.io`. A Service has none.', type: string,
+                      x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                    namespace: {description: It must be empty., type: string, x-kubernetes-preserve-unknown-fields: true,
+                      nullable: true}
                   required: [kind, name]
                 x-kubernetes-preserve-unknown-fields: true
                 nullable: true
               by:
+                description: Attributes of requests, as in a RateLimit. Each combination of their values is one consumer.
+                  Without them, all requests share the amount.
                 type: array
                 items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                 x-kubernetes-preserve-unknown-fields: true
                 nullable: true
-              timeZone: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-              cost: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295, nullable: true}
-              costHeader: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-              failureModeDeny: {type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-              quotaHeaders: {type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-              redis: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+              timeZone: {description: 'The zone in which a period begins at midnight, such as `Europe/Paris`: UTC by default.',
+                type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+              cost: {description: What one request uses., type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0,
+                maximum: 4294967295, nullable: true}
+              costHeader: {description: A response header in which the application states the cost instead., type: string,
+                x-kubernetes-preserve-unknown-fields: true, nullable: true}
+              failureModeDeny: {description: 'Whether requests get 503 while the control plane does not respond. Otherwise
+                  each proxy admits what was left, or the whole amount for an unknown consumer, and reports it later.', type: boolean,
+                x-kubernetes-preserve-unknown-fields: true, nullable: true}
+              quotaHeaders: {description: 'Whether every response states the remaining amount, not only a rejection.', type: boolean,
+                x-kubernetes-preserve-unknown-fields: true, nullable: true}
+              redis: {description: 'A Redis server that counts instead of the control plane, as `HOST:PORT`.', type: string,
+                x-kubernetes-preserve-unknown-fields: true, nullable: true}
               from:
-                description: One alternative of `from`.
+                description: Selects requests by their caller. One entry must match; without any, every caller does.
                 type: array
                 items:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
                     source:
-                      description: A condition on the caller. All non-empty fields must match; a field matches if one of its
-                        values does.
+                      description: A condition on the caller.
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                       properties:
                         principals:
+                          description: Identities from mutual TLS, such as `cluster.local/ns/default/sa/web`.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         notPrincipals:
+                          description: Identities that the caller must not have.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         requestPrincipals:
+                          description: Users with a verified token, as `ISSUER/SUBJECT`. `*` matches every such user.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         notRequestPrincipals:
+                          description: Users whose token the request must not have. `*` matches requests without a verified
+                            token.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         namespaces:
+                          description: Namespaces of the caller, from mutual TLS.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         notNamespaces:
+                          description: Namespaces in which the caller must not be.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         serviceAccounts:
+                          description: Service accounts from mutual TLS, as `NAMESPACE/NAME`, or `NAME` in the policy's namespace.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         notServiceAccounts:
+                          description: Service accounts that the caller must not have.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         ipBlocks:
+                          description: Addresses or networks of the connection's peer, such as `192.0.2.0/24`.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         notIpBlocks:
+                          description: Addresses or networks that the peer must not have.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         remoteIpBlocks:
+                          description: Addresses or networks of the client, as trusted proxies report it.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         notRemoteIpBlocks:
+                          description: Addresses or networks that the client must not have.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         trustDomains:
+                          description: Trust domains of the caller's certificate, such as `cluster.local`.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         notTrustDomains:
+                          description: Trust domains to which the caller must not belong.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
@@ -161,53 +183,62 @@ spec:
                 x-kubernetes-preserve-unknown-fields: true
                 nullable: true
               to:
-                description: One alternative of `to`.
+                description: Selects requests by their host, port, method or path. One entry must match; without any, every
+                  request does.
                 type: array
                 items:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
                     operation:
-                      description: A condition on the request, evaluated as in `Source`.
+                      description: A condition on the request.
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                       properties:
                         hosts:
+                          description: Values of the Host header, in any case, such as `shop.example.com` or `*.example.com`.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         notHosts:
+                          description: Hosts that the request must not have.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         ports:
+                          description: Ports of the workload, in quotes, such as `"8080"`.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         notPorts:
+                          description: Ports to which the request must not go.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         methods:
+                          description: HTTP methods, such as `GET`. gRPC always uses `POST`.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         notMethods:
+                          description: Methods that the request must not have.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         paths:
+                          description: Paths without the query, such as `/admin`, `/admin/*` or `/users/{*}/keys`.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         notPaths:
+                          description: Paths that the request must not have.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
@@ -216,19 +247,24 @@ spec:
                 x-kubernetes-preserve-unknown-fields: true
                 nullable: true
               when:
-                description: The allowed or the forbidden values of an attribute.
+                description: Selects requests by further attributes. All entries must match.
                 type: array
                 items:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
-                    key: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                    key: {description: 'The attribute: `request.headers[NAME]`, `request.auth.claims[NAME]`, `request.auth.principal`,
+                        `request.auth.audiences`, `request.auth.presenter`, `source.ip`, `remote.ip`, `source.principal`,
+                        `source.namespace`, `source.serviceAccount`, `source.trustDomain`, `destination.ip`, `destination.port`
+                        or `connection.sni`.', type: string, x-kubernetes-preserve-unknown-fields: true}
                     values:
+                      description: The attribute must have one of these values.
                       type: array
                       items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                       x-kubernetes-preserve-unknown-fields: true
                       nullable: true
                     notValues:
+                      description: The attribute must have none of these values.
                       type: array
                       items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                       x-kubernetes-preserve-unknown-fields: true

@@ -21,34 +21,38 @@ spec:
         x-kubernetes-preserve-unknown-fields: true
         properties:
           spec:
-            description: The services whose requests use quotas.
+            description: Applies QuotaSpecs to services. Requests to other services use no quota.
             type: object
             x-kubernetes-preserve-unknown-fields: true
             properties:
               quotaSpecs:
-                description: A reference to a QuotaSpec.
+                description: The QuotaSpecs to apply.
                 type: array
                 items:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
-                    name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                    namespace: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                    name: {description: The QuotaSpec's name., type: string, x-kubernetes-preserve-unknown-fields: true}
+                    namespace: {description: Its namespace. The default is that of the binding., type: string, x-kubernetes-preserve-unknown-fields: true,
+                      nullable: true}
                   required: [name]
                 x-kubernetes-preserve-unknown-fields: true
                 nullable: true
               services:
-                description: 'A service: by `name` and `namespace`, or by its full host as `service`, where `*` means all
-                  services.'
+                description: The services whose incoming requests use the quotas.
                 type: array
                 items:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
-                    name: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                    namespace: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                    domain: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                    service: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                    name: {description: 'The service''s short name, such as `ratings`.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                      nullable: true}
+                    namespace: {description: The namespace for `name`. The default is that of the binding., type: string,
+                      x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                    domain: {description: 'The service''s DNS suffix. meshd does not need it, and finds the service by `name`
+                        and `namespace`.', type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                    service: {description: 'The service''s full host, such as `ratings.shop.svc.cluster.local`, or `*` for
+                        all services.', type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                 x-kubernetes-preserve-unknown-fields: true
                 nullable: true
           status: {type: object, x-kubernetes-preserve-unknown-fields: true}

@@ -21,48 +21,53 @@ spec:
         x-kubernetes-preserve-unknown-fields: true
         properties:
           spec:
-            description: How much quota requests use.
+            description: Says how much of which quota a request uses. A QuotaSpecBinding applies it to services.
             type: object
             x-kubernetes-preserve-unknown-fields: true
             properties:
               rules:
-                description: Quotas for requests that match one of the clauses; without clauses, for all requests.
+                description: The requests that use quotas, and their amounts.
                 type: array
                 items:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
                     match:
-                      description: A condition that holds if all attributes match.
+                      description: The rule applies if any of these conditions matches. Without conditions, it applies to
+                        all requests.
                       type: array
                       items:
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
                         properties:
                           clause:
+                            description: 'Attributes that must all match, as in `request.path: {prefix: /api}`.'
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             additionalProperties:
-                              description: The condition on one attribute; exactly one of the three fields.
                               type: object
                               x-kubernetes-preserve-unknown-fields: true
                               properties:
-                                exact: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                                prefix: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                                regex: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                                exact: {description: The attribute must have this value., type: string, x-kubernetes-preserve-unknown-fields: true,
+                                  nullable: true}
+                                prefix: {description: The attribute must start with this text., type: string, x-kubernetes-preserve-unknown-fields: true,
+                                  nullable: true}
+                                regex: {description: This RE2 expression must match a part of the attribute., type: string,
+                                  x-kubernetes-preserve-unknown-fields: true, nullable: true}
                               nullable: true
                             nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                       nullable: true
                     quotas:
-                      description: The amount of a quota that a request uses.
+                      description: The quotas that these requests use, with their amounts.
                       type: array
                       items:
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
                         properties:
-                          quota: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                          charge: {type: integer, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                          quota: {description: The name of the `quota` instance., type: string, x-kubernetes-preserve-unknown-fields: true}
+                          charge: {description: The amount that each request uses., type: integer, x-kubernetes-preserve-unknown-fields: true,
+                            nullable: true}
                         required: [quota]
                       x-kubernetes-preserve-unknown-fields: true
                       nullable: true

@@ -21,142 +21,158 @@ spec:
         x-kubernetes-preserve-unknown-fields: true
         properties:
           spec:
-            description: 'Rejects requests with 429 if a workload gets too many. A request must be within every limit. It
-              applies to the workloads of its namespace that `selector` selects. In the root namespace it applies to workloads
-              of all namespaces. Each proxy counts for itself. With `shared`, all proxies of the mesh count the `limits` together,
-              in the control plane or in the `redis` at `HOST:PORT`. A `service` always counts for all proxies. With `rateLimitHeaders`,
-              responses contain the remaining amount in `x-ratelimit-limit`, `x-ratelimit-remaining` and `x-ratelimit-reset`.
-              With the annotation `istio.io/dry-run: "true"`, proxies count requests but reject none.'
+            description: 'Rejects requests with 429 if a workload gets too many. With the annotation `istio.io/dry-run: "true"`,
+              proxies count requests but reject none.'
             type: object
             x-kubernetes-preserve-unknown-fields: true
             properties:
               selector:
-                description: '`istio.type.v1beta1`: workloads that have all of these labels.'
+                description: Selects workloads by their labels. Without a selector or target, the resource applies to the
+                  whole namespace.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
                 properties:
                   matchLabels:
+                    description: 'The labels that a workload must all have, such as `{app: reviews}`.'
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                     additionalProperties: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                     nullable: true
                 nullable: true
               targetRefs:
-                description: The object that a policy applies to, instead of a selector.
+                description: A resource of the same namespace to which the policy applies, instead of a selector.
                 type: array
                 items:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
-                    kind: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                    name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                    group: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                    namespace: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                    kind: {description: '`Gateway`, `GatewayClass`, `Service` or `ServiceEntry`.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                    name: {description: The name of the resource., type: string, x-kubernetes-preserve-unknown-fields: true}
+                    group: {description: 'Its API group, such as `gateway.networking.k8s.io`. A Service has none.', type: string,
+                      x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                    namespace: {description: It must be empty., type: string, x-kubernetes-preserve-unknown-fields: true,
+                      nullable: true}
                   required: [kind, name]
                 x-kubernetes-preserve-unknown-fields: true
                 nullable: true
               limits:
-                description: '`requests` per unit on average. Up to `burst` requests may arrive at once; by default `burst`
-                  equals `requests`. `by` are attributes of requests, with the names of an AuthorizationPolicy''s conditions:
-                  `source.principal`, `source.namespace`, `source.ip`, `remote.ip`, `request.host`, `request.method`, `request.path`,
-                  `request.headers[name]`, `request.auth.principal` and `request.auth.claims[name]`. Each combination of their
-                  values has its own limit. Without `by`, all requests share one limit. `from`, `to` and `when` are those
-                  of an AuthorizationPolicy''s rule: the limit applies only to requests that match them.'
+                description: A request must be within every limit that applies to it.
                 type: array
                 items:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
-                    requests: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295}
+                    requests: {description: The average number of requests in one `per`., type: integer, x-kubernetes-preserve-unknown-fields: true,
+                      minimum: 0, maximum: 4294967295}
                     per:
+                      description: The unit of time.
                       type: string
                       enum: [second, minute, hour]
                       x-kubernetes-preserve-unknown-fields: true
-                    burst: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295, nullable: true}
+                    burst: {description: The number of requests that may arrive at once. By default it equals `requests`.,
+                      type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295, nullable: true}
                     by:
+                      description: 'Each combination of these attributes has its own limit: `source.principal`, `source.namespace`,
+                        `source.ip`, `remote.ip`, `request.host`, `request.method`, `request.path`, `request.headers[NAME]`,
+                        `request.auth.principal` or `request.auth.claims[NAME]`. Without them, all requests share one.'
                       type: array
                       items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                       x-kubernetes-preserve-unknown-fields: true
                       nullable: true
                     from:
-                      description: One alternative of `from`.
+                      description: Selects requests by their caller. One entry must match; without any, every caller does.
                       type: array
                       items:
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
                         properties:
                           source:
-                            description: A condition on the caller. All non-empty fields must match; a field matches if one
-                              of its values does.
+                            description: A condition on the caller.
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             properties:
                               principals:
+                                description: Identities from mutual TLS, such as `cluster.local/ns/default/sa/web`.
                                 type: array
                                 items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                 x-kubernetes-preserve-unknown-fields: true
                                 nullable: true
                               notPrincipals:
+                                description: Identities that the caller must not have.
                                 type: array
                                 items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                 x-kubernetes-preserve-unknown-fields: true
                                 nullable: true
                               requestPrincipals:
+                                description: Users with a verified token, as `ISSUER/SUBJECT`. `*` matches every such user.
                                 type: array
                                 items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                 x-kubernetes-preserve-unknown-fields: true
                                 nullable: true
                               notRequestPrincipals:
+                                description: Users whose token the request must not have. `*` matches requests without a verified
+                                  token.
                                 type: array
                                 items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                 x-kubernetes-preserve-unknown-fields: true
                                 nullable: true
                               namespaces:
+                                description: Namespaces of the caller, from mutual TLS.
                                 type: array
                                 items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                 x-kubernetes-preserve-unknown-fields: true
                                 nullable: true
                               notNamespaces:
+                                description: Namespaces in which the caller must not be.
                                 type: array
                                 items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                 x-kubernetes-preserve-unknown-fields: true
                                 nullable: true
                               serviceAccounts:
+                                description: Service accounts from mutual TLS, as `NAMESPACE/NAME`, or `NAME` in the policy's
+                                  namespace.
                                 type: array
                                 items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                 x-kubernetes-preserve-unknown-fields: true
                                 nullable: true
                               notServiceAccounts:
+                                description: Service accounts that the caller must not have.
                                 type: array
                                 items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                 x-kubernetes-preserve-unknown-fields: true
                                 nullable: true
                               ipBlocks:
+                                description: Addresses or networks of the connection's peer, such as `192.0.2.0/24`.
                                 type: array
                                 items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                 x-kubernetes-preserve-unknown-fields: true
                                 nullable: true
                               notIpBlocks:
+                                description: Addresses or networks that the peer must not have.
                                 type: array
                                 items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                 x-kubernetes-preserve-unknown-fields: true
                                 nullable: true
                               remoteIpBlocks:
+                                description: Addresses or networks of the client, as trusted proxies report it.
                                 type: array
                                 items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                 x-kubernetes-preserve-unknown-fields: true
                                 nullable: true
                               notRemoteIpBlocks:
+                                description: Addresses or networks that the client must not have.
                                 type: array
                                 items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                 x-kubernetes-preserve-unknown-fields: true
                                 nullable: true
                               trustDomains:
+                                description: Trust domains of the caller's certificate, such as `cluster.local`.
                                 type: array
                                 items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                 x-kubernetes-preserve-unknown-fields: true
                                 nullable: true
                               notTrustDomains:
+                                description: Trust domains to which the caller must not belong.
                                 type: array
                                 items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                 x-kubernetes-preserve-unknown-fields: true
@@ -165,53 +181,62 @@ spec:
                       x-kubernetes-preserve-unknown-fields: true
                       nullable: true
                     to:
-                      description: One alternative of `to`.
+                      description: Selects requests by their host, port, method or path. One entry must match; without any,
+                        every request does.
                       type: array
                       items:
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
                         properties:
                           operation:
-                            description: A condition on the request, evaluated as in `Source`.
+                            description: A condition on the request.
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             properties:
                               hosts:
+                                description: Values of the Host header, in any case, such as `shop.example.com` or `*.example.com`.
                                 type: array
                                 items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                 x-kubernetes-preserve-unknown-fields: true
                                 nullable: true
                               notHosts:
+                                description: Hosts that the request must not have.
                                 type: array
                                 items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                 x-kubernetes-preserve-unknown-fields: true
                                 nullable: true
                               ports:
+                                description: Ports of the workload, in quotes, such as `"8080"`.
                                 type: array
                                 items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                 x-kubernetes-preserve-unknown-fields: true
                                 nullable: true
                               notPorts:
+                                description: Ports to which the request must not go.
                                 type: array
                                 items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                 x-kubernetes-preserve-unknown-fields: true
                                 nullable: true
                               methods:
+                                description: HTTP methods, such as `GET`. gRPC always uses `POST`.
                                 type: array
                                 items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                 x-kubernetes-preserve-unknown-fields: true
                                 nullable: true
                               notMethods:
+                                description: Methods that the request must not have.
                                 type: array
                                 items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                 x-kubernetes-preserve-unknown-fields: true
                                 nullable: true
                               paths:
+                                description: Paths without the query, such as `/admin`, `/admin/*` or `/users/{*}/keys`.
                                 type: array
                                 items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                 x-kubernetes-preserve-unknown-fields: true
                                 nullable: true
                               notPaths:
+                                description: Paths that the request must not have.
                                 type: array
                                 items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                 x-kubernetes-preserve-unknown-fields: true
@@ -220,19 +245,24 @@ spec:
                       x-kubernetes-preserve-unknown-fields: true
                       nullable: true
                     when:
-                      description: The allowed or the forbidden values of an attribute.
+                      description: Selects requests by further attributes. All entries must match.
                       type: array
                       items:
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
                         properties:
-                          key: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          key: {description: 'The attribute: `request.headers[NAME]`, `request.auth.claims[NAME]`, `request.auth.principal`,
+                              `request.auth.audiences`, `request.auth.presenter`, `source.ip`, `remote.ip`, `source.principal`,
+                              `source.namespace`, `source.serviceAccount`, `source.trustDomain`, `destination.ip`, `destination.port`
+                              or `connection.sni`.', type: string, x-kubernetes-preserve-unknown-fields: true}
                           values:
+                            description: The attribute must have one of these values.
                             type: array
                             items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                             x-kubernetes-preserve-unknown-fields: true
                             nullable: true
                           notValues:
+                            description: The attribute must have none of these values.
                             type: array
                             items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                             x-kubernetes-preserve-unknown-fields: true
@@ -244,115 +274,131 @@ spec:
                 x-kubernetes-preserve-unknown-fields: true
                 nullable: true
               service:
-                description: A rate limit service in the mesh, with Envoy's `envoy.service.ratelimit.v3` over gRPC. The proxy
-                  calls it for each request that has one of the `descriptors`. If the service does not answer within `timeout`,
-                  the proxy forwards the request, or answers it with 500 if `failureModeDeny` is set.
+                description: A service in the mesh that counts for all proxies, with Envoy's `envoy.service.ratelimit.v3`
+                  over gRPC.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
                 properties:
-                  host: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                  port: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295}
-                  domain: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                  host: {description: The service's host., type: string, x-kubernetes-preserve-unknown-fields: true}
+                  port: {description: Its gRPC port., type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0,
+                    maximum: 4294967295}
+                  domain: {description: The domain in the service's configuration., type: string, x-kubernetes-preserve-unknown-fields: true}
                   descriptors:
-                    description: The data that a rate limit service gets about a request. If a request lacks one of the values,
-                      the proxy omits this descriptor. `from`, `to` and `when` are as in `Limit`.
+                    description: The proxy calls the service for each request that has one of them.
                     type: array
                     items:
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                       properties:
                         entries:
-                          description: 'One key of a descriptor with its value: the fixed `value`, or the value of the attribute
-                            `by`.'
+                          description: If a request lacks one of these values, the proxy omits the descriptor.
                           type: array
                           items:
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             properties:
-                              key: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                              value: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                              by: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                              key: {description: The name that the service's configuration uses., type: string, x-kubernetes-preserve-unknown-fields: true}
+                              value: {description: A fixed value., type: string, x-kubernetes-preserve-unknown-fields: true,
+                                nullable: true}
+                              by: {description: 'The attribute of the request that has the value, as in a limit''s `by`.',
+                                type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                             required: [key]
                           x-kubernetes-preserve-unknown-fields: true
                         from:
-                          description: One alternative of `from`.
+                          description: Selects requests by their caller. One entry must match; without any, every caller does.
                           type: array
                           items:
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             properties:
                               source:
-                                description: A condition on the caller. All non-empty fields must match; a field matches if
-                                  one of its values does.
+                                description: A condition on the caller.
                                 type: object
                                 x-kubernetes-preserve-unknown-fields: true
                                 properties:
                                   principals:
+                                    description: Identities from mutual TLS, such as `cluster.local/ns/default/sa/web`.
                                     type: array
                                     items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                     x-kubernetes-preserve-unknown-fields: true
                                     nullable: true
                                   notPrincipals:
+                                    description: Identities that the caller must not have.
                                     type: array
                                     items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                     x-kubernetes-preserve-unknown-fields: true
                                     nullable: true
                                   requestPrincipals:
+                                    description: Users with a verified token, as `ISSUER/SUBJECT`. `*` matches every such
+                                      user.
                                     type: array
                                     items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                     x-kubernetes-preserve-unknown-fields: true
                                     nullable: true
                                   notRequestPrincipals:
+                                    description: Users whose token the request must not have. `*` matches requests without
+                                      a verified token.
                                     type: array
                                     items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                     x-kubernetes-preserve-unknown-fields: true
                                     nullable: true
                                   namespaces:
+                                    description: Namespaces of the caller, from mutual TLS.
                                     type: array
                                     items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                     x-kubernetes-preserve-unknown-fields: true
                                     nullable: true
                                   notNamespaces:
+                                    description: Namespaces in which the caller must not be.
                                     type: array
                                     items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                     x-kubernetes-preserve-unknown-fields: true
                                     nullable: true
                                   serviceAccounts:
+                                    description: Service accounts from mutual TLS, as `NAMESPACE/NAME`, or `NAME` in the policy's
+                                      namespace.
                                     type: array
                                     items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                     x-kubernetes-preserve-unknown-fields: true
                                     nullable: true
                                   notServiceAccounts:
+                                    description: Service accounts that the caller must not have.
                                     type: array
                                     items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                     x-kubernetes-preserve-unknown-fields: true
                                     nullable: true
                                   ipBlocks:
+                                    description: Addresses or networks of the connection's peer, such as `192.0.2.0/24`.
                                     type: array
                                     items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                     x-kubernetes-preserve-unknown-fields: true
                                     nullable: true
                                   notIpBlocks:
+                                    description: Addresses or networks that the peer must not have.
                                     type: array
                                     items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                     x-kubernetes-preserve-unknown-fields: true
                                     nullable: true
                                   remoteIpBlocks:
+                                    description: Addresses or networks of the client, as trusted proxies report it.
                                     type: array
                                     items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                     x-kubernetes-preserve-unknown-fields: true
                                     nullable: true
                                   notRemoteIpBlocks:
+                                    description: Addresses or networks that the client must not have.
                                     type: array
                                     items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                     x-kubernetes-preserve-unknown-fields: true
                                     nullable: true
                                   trustDomains:
+                                    description: Trust domains of the caller's certificate, such as `cluster.local`.
                                     type: array
                                     items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                     x-kubernetes-preserve-unknown-fields: true
                                     nullable: true
                                   notTrustDomains:
+                                    description: Trust domains to which the caller must not belong.
                                     type: array
                                     items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                     x-kubernetes-preserve-unknown-fields: true
@@ -361,53 +407,62 @@ spec:
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         to:
-                          description: One alternative of `to`.
+                          description: Selects requests by their host, port, method or path. One entry must match; without
+                            any, every request does.
                           type: array
                           items:
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             properties:
                               operation:
-                                description: A condition on the request, evaluated as in `Source`.
+                                description: A condition on the request.
                                 type: object
                                 x-kubernetes-preserve-unknown-fields: true
                                 properties:
                                   hosts:
+                                    description: Values of the Host header, in any case, such as `shop.example.com` or `*.example.com`.
                                     type: array
                                     items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                     x-kubernetes-preserve-unknown-fields: true
                                     nullable: true
                                   notHosts:
+                                    description: Hosts that the request must not have.
                                     type: array
                                     items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                     x-kubernetes-preserve-unknown-fields: true
                                     nullable: true
                                   ports:
+                                    description: Ports of the workload, in quotes, such as `"8080"`.
                                     type: array
                                     items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                     x-kubernetes-preserve-unknown-fields: true
                                     nullable: true
                                   notPorts:
+                                    description: Ports to which the request must not go.
                                     type: array
                                     items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                     x-kubernetes-preserve-unknown-fields: true
                                     nullable: true
                                   methods:
+                                    description: HTTP methods, such as `GET`. gRPC always uses `POST`.
                                     type: array
                                     items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                     x-kubernetes-preserve-unknown-fields: true
                                     nullable: true
                                   notMethods:
+                                    description: Methods that the request must not have.
                                     type: array
                                     items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                     x-kubernetes-preserve-unknown-fields: true
                                     nullable: true
                                   paths:
+                                    description: Paths without the query, such as `/admin`, `/admin/*` or `/users/{*}/keys`.
                                     type: array
                                     items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                     x-kubernetes-preserve-unknown-fields: true
                                     nullable: true
                                   notPaths:
+                                    description: Paths that the request must not have.
                                     type: array
                                     items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                     x-kubernetes-preserve-unknown-fields: true
@@ -416,19 +471,24 @@ spec:
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         when:
-                          description: The allowed or the forbidden values of an attribute.
+                          description: Selects requests by further attributes. All entries must match.
                           type: array
                           items:
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             properties:
-                              key: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                              key: {description: 'The attribute: `request.headers[NAME]`, `request.auth.claims[NAME]`, `request.auth.principal`,
+                                  `request.auth.audiences`, `request.auth.presenter`, `source.ip`, `remote.ip`, `source.principal`,
+                                  `source.namespace`, `source.serviceAccount`, `source.trustDomain`, `destination.ip`, `destination.port`
+                                  or `connection.sni`.', type: string, x-kubernetes-preserve-unknown-fields: true}
                               values:
+                                description: The attribute must have one of these values.
                                 type: array
                                 items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                 x-kubernetes-preserve-unknown-fields: true
                                 nullable: true
                               notValues:
+                                description: The attribute must have none of these values.
                                 type: array
                                 items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                 x-kubernetes-preserve-unknown-fields: true
@@ -439,15 +499,19 @@ spec:
                       required: [entries]
                     x-kubernetes-preserve-unknown-fields: true
                     nullable: true
-                  timeout: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
-                      .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
+                  timeout: {description: 'How long the proxy waits for the service. A duration, such as 2s, 100ms or 1h30m.',
+                    type: string, pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
                     nullable: true}
-                  failureModeDeny: {type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                  failureModeDeny: {description: Whether a request gets 500 if the service fails. Otherwise it is forwarded.,
+                    type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                 required: [host, port, domain]
                 nullable: true
-              rateLimitHeaders: {type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-              shared: {type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-              redis: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+              rateLimitHeaders: {description: 'Whether responses have `x-ratelimit-limit`, `x-ratelimit-remaining` and `x-ratelimit-reset`.',
+                type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+              shared: {description: Whether all proxies count the `limits` together. Otherwise each counts for itself., type: boolean,
+                x-kubernetes-preserve-unknown-fields: true, nullable: true}
+              redis: {description: 'With `shared`: a Redis server that counts instead of the control plane, as `HOST:PORT`.',
+                type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
           status: {type: object, x-kubernetes-preserve-unknown-fields: true}
     subresources:
       status: {}

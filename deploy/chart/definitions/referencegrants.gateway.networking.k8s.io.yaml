@@ -25,32 +25,33 @@ spec:
         x-kubernetes-preserve-unknown-fields: true
         properties:
           spec:
-            description: All objects of `from` may refer to all objects of `to`.
+            description: Lets routes and Gateways of other namespaces use Services, Secrets or ConfigMaps of this namespace.
             type: object
             x-kubernetes-preserve-unknown-fields: true
             properties:
               from:
-                description: The kind and namespace of the objects that may refer.
+                description: The kinds and namespaces that get the permission. Each of them may refer to everything in `to`.
                 type: array
                 items:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
-                    group: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                    kind: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                    namespace: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                    group: {description: 'Their API group, which must be `gateway.networking.k8s.io`.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                    kind: {description: 'Their kind, such as `HTTPRoute` or `Gateway`.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                    namespace: {description: Their namespace., type: string, x-kubernetes-preserve-unknown-fields: true}
                   required: [group, kind, namespace]
                 x-kubernetes-preserve-unknown-fields: true
               to:
-                description: 'The target of the references: one object, or all objects of the kind.'
+                description: The resources in this namespace to which they may refer.
                 type: array
                 items:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
-                    group: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                    kind: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                    name: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                    group: {description: 'Their API group: `""` for a Service, Secret or ConfigMap.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                    kind: {description: 'Their kind: `Service`, `Secret` or `ConfigMap`.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                    name: {description: 'The name of one resource. Without it, the grant covers all of this kind.', type: string,
+                      x-kubernetes-preserve-unknown-fields: true}
                   required: [group, kind]
                 x-kubernetes-preserve-unknown-fields: true
             required: [from, to]

@@ -22,114 +22,129 @@ spec:
         x-kubernetes-preserve-unknown-fields: true
         properties:
           spec:
-            description: Rejects requests with an invalid token. It accepts requests without a token, except if a rule's presence
-              is REQUIRED.
+            description: 'Verifies the tokens (JWT) of users, so that policies can test their claims. A request with an invalid
+              token is rejected. One without a token passes, unless a rule has `presence: REQUIRED`.'
             type: object
             x-kubernetes-preserve-unknown-fields: true
             properties:
               selector:
-                description: '`istio.type.v1beta1`: workloads that have all of these labels.'
+                description: Selects workloads by their labels. Without a selector or target, the resource applies to the
+                  whole namespace.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
                 properties:
                   matchLabels:
+                    description: 'The labels that a workload must all have, such as `{app: reviews}`.'
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                     additionalProperties: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                     nullable: true
                 nullable: true
               targetRef:
-                description: The object that a policy applies to, instead of a selector.
+                description: The older form of `targetRefs`, for one resource.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
                 properties:
-                  kind: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                  name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                  group: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                  namespace: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                  kind: {description: '`Gateway`, `GatewayClass`, `Service` or `ServiceEntry`.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                  name: {description: The name of the resource., type: string, x-kubernetes-preserve-unknown-fields: true}
+                  group: {description: 'Its API group, such as `gateway.networking.k8s.io`. A Service has none.', type: string,
+                    x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                  namespace: {description: It must be empty., type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                 required: [kind, name]
                 nullable: true
               targetRefs:
-                description: The object that a policy applies to, instead of a selector.
+                description: A resource of the same namespace to which the policy applies, instead of a selector.
                 type: array
                 items:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
-                    kind: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                    name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                    group: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                    namespace: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                    kind: {description: '`Gateway`, `GatewayClass`, `Service` or `ServiceEntry`.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                    name: {description: The name of the resource., type: string, x-kubernetes-preserve-unknown-fields: true}
+                    group: {description: 'Its API group, such as `gateway.networking.k8s.io`. A Service has none.', type: string,
+                      x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                    namespace: {description: It must be empty., type: string, x-kubernetes-preserve-unknown-fields: true,
+                      nullable: true}
                   required: [kind, name]
                 x-kubernetes-preserve-unknown-fields: true
                 nullable: true
               jwtRules:
-                description: 'One issuer, and the positions of its tokens in a request. The default positions are `Authorization:
-                  Bearer` and `?access_token=`. Without `jwks` and `jwksUri`, the proxy finds the keys with the issuer''s
-                  OpenID discovery. Empty `audiences` accept any audience.'
+                description: The accepted issuers.
                 type: array
                 items:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
-                    issuer: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                    issuer: {description: The value that the claim `iss` must have., type: string, x-kubernetes-preserve-unknown-fields: true,
+                      nullable: true}
                     audiences:
+                      description: The claim `aud` must have one of these values. Without them, any audience is accepted.
                       type: array
                       items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                       x-kubernetes-preserve-unknown-fields: true
                       nullable: true
-                    jwksUri: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                    jwks: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                    jwksUri: {description: 'The URL of the issuer''s public keys. Without it and `jwks`, the proxy finds them
+                        by OpenID discovery.', type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                    jwks: {description: The issuer's public keys as a JSON Web Key Set., type: string, x-kubernetes-preserve-unknown-fields: true,
+                      nullable: true}
                     fromHeaders:
-                      description: A header that has a token after `prefix`.
+                      description: Headers that can contain the token.
                       type: array
                       items:
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
                         properties:
-                          name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                          prefix: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                          name: {description: The name of the header., type: string, x-kubernetes-preserve-unknown-fields: true}
+                          prefix: {description: 'The text before the token, such as `"Bearer "`.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                            nullable: true}
                         required: [name]
                       x-kubernetes-preserve-unknown-fields: true
                       nullable: true
                     fromParams:
+                      description: Query parameters that can contain the token.
                       type: array
                       items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                       x-kubernetes-preserve-unknown-fields: true
                       nullable: true
-                    outputPayloadToHeader: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                    outputPayloadToHeader: {description: 'A header in which the application gets all verified claims, as JSON
+                        in base64url.', type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                     fromCookies:
+                      description: Cookies that can contain the token.
                       type: array
                       items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                       x-kubernetes-preserve-unknown-fields: true
                       nullable: true
-                    forwardOriginalToken: {type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                    forwardOriginalToken: {description: Whether the application gets the token too. It always gets cookies.,
+                      type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                     outputClaimToHeaders:
-                      description: A claim of the token (`a.b` for a nested one) that the proxy sends to the application as
-                        a header.
+                      description: Claims that the application gets as request headers.
                       type: array
                       items:
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
                         properties:
-                          header: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                          claim: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          header: {description: The name of the header., type: string, x-kubernetes-preserve-unknown-fields: true}
+                          claim: {description: 'The name of the claim, or `a.b` for a nested one.', type: string, x-kubernetes-preserve-unknown-fields: true}
                         required: [header, claim]
                       x-kubernetes-preserve-unknown-fields: true
                       nullable: true
-                    timeout: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
-                        .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
-                      nullable: true}
+                    timeout: {description: 'How long the proxy waits for the keys: 5 s by default. A duration, such as 2s,
+                        100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BC\
+                        s|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true, nullable: true}
                     spaceDelimitedClaims:
+                      description: Further claims that are lists with spaces between their values, as `scope` and `permission`
+                        are.
                       type: array
                       items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                       x-kubernetes-preserve-unknown-fields: true
                       nullable: true
                     presence:
+                      description: With `REQUIRED`, a request without a token of this issuer gets 401.
                       type: string
                       enum: [OPTIONAL, REQUIRED]
                       x-kubernetes-preserve-unknown-fields: true
-                    jwks_uri: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                    jwks_uri: {description: 'The URL of the issuer''s public keys. Without it and `jwks`, the proxy finds
+                        them by OpenID discovery.', type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                 x-kubernetes-preserve-unknown-fields: true
                 nullable: true
           status: {type: object, x-kubernetes-preserve-unknown-fields: true}

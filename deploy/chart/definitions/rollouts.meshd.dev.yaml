@@ -22,33 +22,33 @@ spec:
         properties:
           spec:
             description: Releases each new version of a service in steps, and promotes it or rolls it back. A version is a
-              new image or configuration, or a new value of the label `version`. `service` is a service of the same namespace.
-              By default, it is the name of the Rollout. `stable` is the version that keeps the traffic when the Rollout is
-              created. It is needed only if several versions run at that time. Afterwards, the control plane remembers the
-              stable version. `steps` are the percentages of requests that the new version gets, each for at least `stepDuration`.
-              The first step warms it up, so its latency counts only afterwards. A new version is rolled back if its error
-              rate is more than `maxErrorIncrease` percentage points above that of the stable version, or if its latency is
-              more than `maxLatencyFactor` times as high. A difference counts only if it is too large for chance, so a small
-              one needs many requests. A promotion states what it has excluded. With `manualStart`, a new version gets no
-              requests until `meshd rollout start`, so that testers can try it first. During a release, gateways keep each
-              browser with the version of its page by a cookie. With `versionCookie` set to false, they split the requests
-              of browsers like all others.
+              new image or configuration, or a new value of the label `version`. A difference between versions counts only
+              if it is too large for chance, so a small one needs many requests.
             type: object
             x-kubernetes-preserve-unknown-fields: true
             properties:
-              service: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-              stable: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+              service: {description: 'A service of this namespace. By default, it has the name of the Rollout.', type: string,
+                x-kubernetes-preserve-unknown-fields: true, nullable: true}
+              stable: {description: The version that keeps the traffic at first. You need it only if several versions run
+                  when you create the Rollout., type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
               steps:
+                description: The percentages of requests that the new version gets. The first step warms it up, so its latency
+                  counts only afterwards.
                 type: array
                 items: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295}
                 x-kubernetes-preserve-unknown-fields: true
                 nullable: true
-              stepDuration: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
-                  .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true, nullable: true}
-              maxErrorIncrease: {type: number, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-              maxLatencyFactor: {type: number, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-              manualStart: {type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-              versionCookie: {type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+              stepDuration: {description: 'The shortest time of a step. A duration, such as 2s, 100ms or 1h30m.', type: string,
+                pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
+                nullable: true}
+              maxErrorIncrease: {description: The new version is rolled back if its error rate is higher by more than these
+                  percentage points., type: number, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+              maxLatencyFactor: {description: The new version is rolled back if its latency is more than this many times as
+                  high., type: number, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+              manualStart: {description: 'Whether a new version gets no requests until `meshd rollout start`, so that testers
+                  can try it first.', type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+              versionCookie: {description: 'Whether gateways keep each browser with the version of its page during a release,
+                  by a cookie.', type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
           status: {type: object, x-kubernetes-preserve-unknown-fields: true}
     subresources:
       status: {}

@@ -21,43 +21,51 @@ spec:
         x-kubernetes-preserve-unknown-fields: true
         properties:
           spec:
-            description: The actions for requests for which the expression `match` is true; without `match`, for all requests.
+            description: 'The kind `rule`: checks, limits or reports requests to the workloads of its namespace. A rule in
+              the root namespace applies to the whole mesh.'
             type: object
             x-kubernetes-preserve-unknown-fields: true
             properties:
-              match: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-              sampling: {x-kubernetes-preserve-unknown-fields: true, nullable: true, description: 'meshd does not support
-                  this field yet, and rejects a resource that sets it.'}
+              match: {description: 'An expression that selects the requests, such as `request.path.startsWith("/admin")`.
+                  Without it, the rule applies to all.', type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+              sampling: {description: Not supported. meshd rejects a resource that sets it., x-kubernetes-preserve-unknown-fields: true,
+                nullable: true}
               actions:
-                description: A handler, and the instances that it gets.
+                description: The handlers to call for these requests, each with its instances.
                 type: array
                 items:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
-                    handler: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                    handler: {description: 'The handler, as `NAME` or `NAME.NAMESPACE`.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                      nullable: true}
                     instances:
+                      description: The instances that it gets, as `NAME` or `NAME.NAMESPACE`.
                       type: array
                       items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                       x-kubernetes-preserve-unknown-fields: true
                       nullable: true
-                    name: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                    name: {description: 'A name by which header operations read an out-of-process adapter''s result, as `NAME.output.FIELD`.',
+                      type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                 x-kubernetes-preserve-unknown-fields: true
                 nullable: true
               requestHeaderOperations:
-                description: '`values` are expressions.'
+                description: Changes the headers of the requests that the actions allow.
                 type: array
                 items:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
-                    name: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                    name: {description: The header's name., type: string, x-kubernetes-preserve-unknown-fields: true}
                     values:
+                      description: Expressions for the header's values, such as `source.namespace` or `'"fixed text"'`.
                       type: array
                       items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                       x-kubernetes-preserve-unknown-fields: true
                       nullable: true
                     operation:
+                      description: '`REPLACE` sets the header to `values`, `APPEND` adds them to its existing values, and
+                        `REMOVE` deletes it.'
                       type: string
                       enum: [REPLACE, REMOVE, APPEND]
                       x-kubernetes-preserve-unknown-fields: true
@@ -65,19 +73,22 @@ spec:
                 x-kubernetes-preserve-unknown-fields: true
                 nullable: true
               responseHeaderOperations:
-                description: '`values` are expressions.'
+                description: Changes the headers of their responses.
                 type: array
                 items:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
-                    name: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                    name: {description: The header's name., type: string, x-kubernetes-preserve-unknown-fields: true}
                     values:
+                      description: Expressions for the header's values, such as `source.namespace` or `'"fixed text"'`.
                       type: array
                       items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                       x-kubernetes-preserve-unknown-fields: true
                       nullable: true
                     operation:
+                      description: '`REPLACE` sets the header to `values`, `APPEND` adds them to its existing values, and
+                        `REMOVE` deletes it.'
                       type: string
                       enum: [REPLACE, REMOVE, APPEND]
                       x-kubernetes-preserve-unknown-fields: true

@@ -22,85 +22,111 @@ spec:
         x-kubernetes-preserve-unknown-fields: true
         properties:
           spec:
-            description: Hosts, their ports, and the source of their endpoints.
+            description: Adds a service that meshd does not discover, such as an external API or a database, so that rules
+              can name it.
             type: object
             x-kubernetes-preserve-unknown-fields: true
             properties:
               hosts:
+                description: The names that clients call, such as `api.example.com` or `*.example.com`.
                 type: array
                 items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                 x-kubernetes-preserve-unknown-fields: true
               addresses:
+                description: The IP addresses or CIDR ranges that clients call. They identify the service for plain TCP, which
+                  carries no host name.
                 type: array
                 items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                 x-kubernetes-preserve-unknown-fields: true
                 nullable: true
               ports:
-                description: A port. An empty `protocol` means that the proxy detects it, whatever the name is. `targetPort`
-                  0 means `number`.
+                description: The ports that clients call.
                 type: array
                 items:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
-                    number: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295}
-                    name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                    protocol: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                    targetPort: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295,
-                      nullable: true}
+                    number: {description: The port that clients call., type: integer, x-kubernetes-preserve-unknown-fields: true,
+                      minimum: 0, maximum: 4294967295}
+                    name: {description: 'A unique name for the port, such as `https`. It does not declare the protocol.',
+                      type: string, x-kubernetes-preserve-unknown-fields: true}
+                    protocol: {description: '`HTTP`, `HTTP2`, `GRPC`, `HTTPS`, `TLS` or `TCP`, as the client sends it. Without
+                        it, the proxy detects the protocol.', type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                    targetPort: {description: The port on which the endpoints listen. 0 means the same as `number`., type: integer,
+                      x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295, nullable: true}
                   required: [number, name]
                 x-kubernetes-preserve-unknown-fields: true
                 nullable: true
               location:
+                description: With `MESH_INTERNAL`, callers use mutual TLS with the endpoints that support it. `MESH_EXTERNAL`
+                  is for servers outside the mesh.
                 type: string
                 enum: [MESH_EXTERNAL, MESH_INTERNAL]
                 x-kubernetes-preserve-unknown-fields: true
               resolution:
+                description: 'Where connections go: to the address that the client called (`NONE`), to the endpoints'' IP
+                  addresses (`STATIC`), or to the addresses of their names (`DNS`). `DNS_ROUND_ROBIN` treats one name as a
+                  single endpoint, and `DYNAMIC_DNS` resolves each request''s host under a wildcard.'
                 type: string
                 enum: [NONE, STATIC, DNS, DNS_ROUND_ROBIN, DYNAMIC_DNS]
                 x-kubernetes-preserve-unknown-fields: true
               endpoints:
-                description: An endpoint. `ports` maps port names to numbers; a `weight` of 0 means 1.
+                description: 'The servers of the service. With `resolution: DNS`, the default is the host itself.'
                 type: array
                 items:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
-                    address: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                    address: {description: 'The server''s IP address, or its DNS name if the ServiceEntry resolves names.',
+                      type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                     ports:
+                      description: 'The server''s port for each port name of the service, as in `{http: 8080}`. The default
+                        is the service''s `targetPort`.'
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                       additionalProperties: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295,
                         nullable: true}
                       nullable: true
                     labels:
+                      description: 'The labels by which services and subsets select the server, such as `{app: reviews, version:
+                        v1}`.'
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                       additionalProperties: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                       nullable: true
-                    network: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                    locality: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                    weight: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295, nullable: true}
-                    serviceAccount: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                    network: {description: The server's network in a mesh with several. Callers in other networks reach it
+                        through that network's gateway., type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                    locality: {description: 'Where the server runs, as `region/zone/subzone`, such as `europe/a`.', type: string,
+                      x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                    weight: {description: 'The server''s share of the traffic, relative to the other endpoints. 0 means 1.',
+                      type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295, nullable: true}
+                    serviceAccount: {description: 'The service account of the server''s sidecar, in this namespace. Callers
+                        then use mutual TLS, so leave it out for a server without a sidecar.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                      nullable: true}
                 x-kubernetes-preserve-unknown-fields: true
                 nullable: true
               workloadSelector:
-                description: '`istio.networking.v1alpha3.WorkloadSelector`: the same with another field name.'
+                description: 'Instead of `endpoints`: uses the workloads of this namespace that have these labels.'
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
                 properties:
                   labels:
+                    description: 'The labels that a workload must all have, such as `{app: reviews}`.'
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                     additionalProperties: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                     nullable: true
                 nullable: true
               exportTo:
+                description: 'The namespaces that can see the service: names, `.` for this one, or `*` for all. The default
+                  is MeshConfig''s `defaultServiceExportTo`, which is all.'
                 type: array
                 items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                 x-kubernetes-preserve-unknown-fields: true
                 nullable: true
               subjectAltNames:
+                description: When a proxy opens TLS to the service, the server's certificate must have one of these names
+                  or SPIFFE IDs.
                 type: array
                 items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                 x-kubernetes-preserve-unknown-fields: true

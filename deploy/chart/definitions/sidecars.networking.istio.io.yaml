@@ -21,189 +21,250 @@ spec:
         x-kubernetes-preserve-unknown-fields: true
         properties:
           spec:
-            description: Without `ingress`, all ports of the workload are served; without `egress`, all exported services
-              are visible.
+            description: Limits the services that sidecars know, blocks unknown hosts, or sets the ports on which sidecars
+              listen.
             type: object
             x-kubernetes-preserve-unknown-fields: true
             properties:
               workloadSelector:
-                description: '`istio.networking.v1alpha3.WorkloadSelector`: the same with another field name.'
+                description: The labels of the workloads in this namespace to which it applies. Without it, the resource is
+                  the default for its namespace, or in the root namespace for the mesh.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
                 properties:
                   labels:
+                    description: 'The labels that a workload must all have, such as `{app: reviews}`.'
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                     additionalProperties: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                     nullable: true
                 nullable: true
               ingress:
-                description: An inbound port. The proxy forwards its requests to the application at `defaultEndpoint`.
+                description: The only ports on which the sidecar accepts traffic. Without it, the sidecar serves all ports
+                  of the workload.
                 type: array
                 items:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
                     port:
-                      description: The port of a listener. `targetPort` is an old field that nothing reads.
+                      description: The workload's port to which callers connect, and its protocol.
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                       properties:
-                        number: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295,
-                          nullable: true}
-                        protocol: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                        name: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                        targetPort: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295,
-                          nullable: true}
-                    bind: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                        number: {description: 'The port number, such as 443.', type: integer, x-kubernetes-preserve-unknown-fields: true,
+                          minimum: 0, maximum: 4294967295, nullable: true}
+                        protocol: {description: '`HTTP`, `HTTPS`, `HTTP2`, `GRPC`, `GRPC-WEB`, `TLS`, `TCP` or `MONGO`.',
+                          type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                        name: {description: 'A name for the port, such as `https`. A Gateway''s port must have one.', type: string,
+                          x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                        targetPort: {description: 'An obsolete field, which meshd rejects. A Service maps ports to other ones.',
+                          type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295, nullable: true}
+                    bind: {description: 'With `captureMode: NONE`, the IP address on which to listen. The default is the workload''s
+                        address.', type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                     captureMode:
+                      description: With `NONE`, the sidecar opens this port itself. Otherwise the traffic arrives at its usual
+                        inbound port.
                       type: string
                       enum: [DEFAULT, IPTABLES, NONE]
                       x-kubernetes-preserve-unknown-fields: true
-                    defaultEndpoint: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                    defaultEndpoint: {description: 'The application''s address: `127.0.0.1:8080` for loopback, or `0.0.0.0:8080`
+                        for the workload''s IP. The default is the listener''s port, on the `--upstream` host or the address
+                        that the caller used.', type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                     tls:
-                      description: The TLS settings of a server.
+                      description: Terminates TLS with your own certificate files, in mode `SIMPLE` or `MUTUAL`. It applies
+                        only if a PeerAuthentication sets `DISABLE` for the port.
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                       properties:
-                        httpsRedirect: {type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                        httpsRedirect: {description: 'On an HTTP server, redirects all requests to HTTPS with status 301.',
+                          type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                         mode:
+                          description: '`SIMPLE` terminates TLS, `MUTUAL` also requires a client certificate, `OPTIONAL_MUTUAL`
+                            verifies one if it is sent, and `ISTIO_MUTUAL` accepts only the mesh''s proxies. `PASSTHROUGH`
+                            forwards encrypted connections by a VirtualService''s `tls` rules, and `AUTO_PASSTHROUGH` forwards
+                            those of sidecars in other networks.'
                           type: string
                           enum: [PASSTHROUGH, SIMPLE, MUTUAL, AUTO_PASSTHROUGH, ISTIO_MUTUAL, OPTIONAL_MUTUAL]
                           x-kubernetes-preserve-unknown-fields: true
-                        serverCertificate: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                        privateKey: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                        caCertificates: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                        caCrl: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                        credentialName: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                        serverCertificate: {description: The PEM file with the server's certificate and its chain., type: string,
+                          x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                        privateKey: {description: The PEM file with the certificate's key., type: string, x-kubernetes-preserve-unknown-fields: true,
+                          nullable: true}
+                        caCertificates: {description: The PEM file with the CAs that verify client certificates., type: string,
+                          x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                        caCrl: {description: 'A PEM file with revocation lists for client certificates. With `credentialName`,
+                            put them in the Secret''s `ca.crl` instead.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                          nullable: true}
+                        credentialName: {description: 'Instead of files: a Secret in the gateway''s namespace with `tls.crt`
+                            and `tls.key`, and with `ca.crt` to verify clients. A Sidecar cannot use Secrets.', type: string,
+                          x-kubernetes-preserve-unknown-fields: true, nullable: true}
                         credentialNames:
+                          description: 'Instead of `credentialName`: up to two Secrets, for an RSA and an ECDSA certificate.'
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
-                        caCertCredentialName: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                        caCertCredentialName: {description: A separate Secret whose `ca.crt` verifies client certificates.,
+                          type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                         tlsCertificates:
-                          description: '`ServerTLSSettings.TLSCertificate`: the files of one certificate, if there are several.'
+                          description: 'Instead of `serverCertificate` and `privateKey`: the files of up to two certificates,
+                            for RSA and ECDSA.'
                           type: array
                           items:
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             properties:
-                              serverCertificate: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                              privateKey: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                              caCertificates: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                              serverCertificate: {description: The PEM file with the certificate and its chain., type: string,
+                                x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                              privateKey: {description: The PEM file with the certificate's key., type: string, x-kubernetes-preserve-unknown-fields: true,
+                                nullable: true}
+                              caCertificates: {description: 'The PEM file with the CAs that verify clients. Only the first
+                                  one in the list is used, and only if the server has no `caCertificates` of its own.', type: string,
+                                x-kubernetes-preserve-unknown-fields: true, nullable: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         subjectAltNames:
+                          description: A client's certificate must have one of these names. Without them, any name is accepted.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         verifyCertificateSpki:
+                          description: Accepts only client certificates whose public key has one of these SHA-256 hashes,
+                            in base64, or that `verifyCertificateHash` lists.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         verifyCertificateHash:
+                          description: Accepts only client certificates that have one of these SHA-256 fingerprints, in hexadecimal,
+                            or whose key `verifyCertificateSpki` lists.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         minProtocolVersion:
+                          description: The oldest TLS version to accept; versions below 1.2 need `--envoy`. `TLS_AUTO` means
+                            1.2, unless MeshConfig's `tlsDefaults` (`meshMTLS` for `ISTIO_MUTUAL`) sets another.
                           type: string
                           enum: [TLS_AUTO, TLSV1_0, TLSV1_1, TLSV1_2, TLSV1_3]
                           x-kubernetes-preserve-unknown-fields: true
                         maxProtocolVersion:
+                          description: The newest TLS version to accept. `TLS_AUTO` means 1.3.
                           type: string
                           enum: [TLS_AUTO, TLSV1_0, TLSV1_1, TLSV1_2, TLSV1_3]
                           x-kubernetes-preserve-unknown-fields: true
                         cipherSuites:
+                          description: The cipher suites for TLS 1.2, such as `ECDHE-ECDSA-AES128-GCM-SHA256`. The default
+                            comes from MeshConfig's `tlsDefaults` (`meshMTLS` for `ISTIO_MUTUAL`).
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
-                        insecureSkipVerify: {type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                        insecureSkipVerify: {description: 'With `true`, the proxy accepts any client certificate without verifying
+                            it.', type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                         ecdhCurves:
+                          description: The curves for the key exchange, such as `X25519` and `P-256`. The default comes from
+                            MeshConfig's `tlsDefaults`.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         alpnProtocols:
+                          description: The protocols that the server offers in the handshake (ALPN). The default for HTTPS
+                            is `[h2, http/1.1]`.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                       nullable: true
                     connectionPool:
-                      description: Limits and timeouts of the connections to a host.
+                      description: Limits the connections and requests to the application at this port, instead of `inboundConnectionPool`.
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                       properties:
                         tcp:
-                          description: '`ConnectionPoolSettings.TCPSettings`. Absent values are Istio''s defaults; they apply
-                            to each proxy.'
+                          description: Limits and timeouts for all connections, including those that carry HTTP.
                           type: object
                           x-kubernetes-preserve-unknown-fields: true
                           properties:
-                            maxConnections: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
-                              maximum: 2147483647, nullable: true}
-                            connectTimeout: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
+                            maxConnections: {description: 'The maximum number of connections, by default unlimited. At the
+                                limit, HTTP requests wait, and TCP connections are rejected.', type: integer, x-kubernetes-preserve-unknown-fields: true,
+                              minimum: -2147483648, maximum: 2147483647, nullable: true}
+                            connectTimeout: {description: 'The time limit for connecting. The default is MeshConfig''s `connectTimeout`,
+                                which is 10 s. A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
                                 .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
                               nullable: true}
                             tcpKeepalive:
-                              description: '`TCPSettings.TcpKeepalive`. Absent values come from MeshConfig, then from the
-                                proxy: 3 probes, after 60 s, every 10 s.'
+                              description: TCP keepalive probes, which detect dead connections and keep idle ones open in
+                                firewalls.
                               type: object
                               x-kubernetes-preserve-unknown-fields: true
                               properties:
-                                probes: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295,
-                                  nullable: true}
-                                time: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
+                                probes: {description: The number of unanswered probes after which the connection is closed.
+                                    The default is 3., type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0,
+                                  maximum: 4294967295, nullable: true}
+                                time: {description: 'How long a connection is idle before the first probe. The default is
+                                    60 s. A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
                                     .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
                                   nullable: true}
-                                interval: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
-                                    .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
-                                  nullable: true}
+                                interval: {description: 'The time between two probes. The default is 10 s. A duration, such
+                                    as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5\
+                                    s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true, nullable: true}
                               nullable: true
-                            maxConnectionDuration: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string,
-                              pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
-                              nullable: true}
-                            idleTimeout: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
+                            maxConnectionDuration: {description: 'The age at which the proxy ends a connection, such as `30m`.
+                                By default, there is no limit. A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
                                 .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
                               nullable: true}
+                            idleTimeout: {description: 'Closes a connection after this time without data; `0s` means never.
+                                The default is one hour, but TCP connections between sidecars then stay open. A duration,
+                                such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5\
+                                s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true, nullable: true}
                           nullable: true
                         http:
-                          description: '`ConnectionPoolSettings.HTTPSettings`.'
+                          description: Limits and protocol settings for HTTP requests.
                           type: object
                           x-kubernetes-preserve-unknown-fields: true
                           properties:
-                            http1MaxPendingRequests: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
+                            http1MaxPendingRequests: {description: 'The maximum number of requests that wait for a connection,
+                                in any HTTP version; further ones get 503. The default is unlimited.', type: integer, x-kubernetes-preserve-unknown-fields: true,
+                              minimum: -2147483648, maximum: 2147483647, nullable: true}
+                            http2MaxRequests: {description: 'The maximum number of active requests, in any HTTP version; further
+                                ones get 503. The default is unlimited.', type: integer, x-kubernetes-preserve-unknown-fields: true,
+                              minimum: -2147483648, maximum: 2147483647, nullable: true}
+                            maxRequestsPerConnection: {description: 'Closes a connection after this number of requests, so
+                                1 turns reuse off. The default is unlimited.', type: integer, x-kubernetes-preserve-unknown-fields: true,
+                              minimum: -2147483648, maximum: 2147483647, nullable: true}
+                            maxRetries: {description: The maximum number of retries that are active at the same time. The
+                                default is unlimited., type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
                               maximum: 2147483647, nullable: true}
-                            http2MaxRequests: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
-                              maximum: 2147483647, nullable: true}
-                            maxRequestsPerConnection: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
-                              maximum: 2147483647, nullable: true}
-                            maxRetries: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
-                              maximum: 2147483647, nullable: true}
-                            idleTimeout: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
-                                .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
-                              nullable: true}
+                            idleTimeout: {description: 'Closes a connection after this time without requests; `0s` means never.
+                                The default is `tcp.idleTimeout`, or else one hour. A duration, such as 2s, 100ms or 1h30m.',
+                              type: string, pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$",
+                              x-kubernetes-preserve-unknown-fields: true, nullable: true}
                             h2UpgradePolicy:
+                              description: With `UPGRADE`, the proxy sends HTTP/1.1 requests to the host over HTTP/2. `DEFAULT`
+                                follows MeshConfig's `h2UpgradePolicy`.
                               type: string
                               enum: [DEFAULT, DO_NOT_UPGRADE, UPGRADE]
                               x-kubernetes-preserve-unknown-fields: true
-                            useClientProtocol: {type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                            maxConcurrentStreams: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
-                              maximum: 2147483647, nullable: true}
+                            useClientProtocol: {description: Forwards each request in the HTTP version that the client used.,
+                              type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                            maxConcurrentStreams: {description: The maximum number of concurrent requests on one HTTP/2 connection.
+                                The default is the server's limit., type: integer, x-kubernetes-preserve-unknown-fields: true,
+                              minimum: -2147483648, maximum: 2147483647, nullable: true}
                             http2KeepAlive:
-                              description: '`HTTPSettings.ConnectionKeepalive`: HTTP/2 pings.'
+                              description: Pings that detect dead HTTP/2 connections. The proxy sends them only if you set
+                                both fields.
                               type: object
                               x-kubernetes-preserve-unknown-fields: true
                               properties:
-                                interval: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
-                                    .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
-                                  nullable: true}
-                                timeout: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
+                                interval: {description: 'The time between two pings, such as `30s`. A duration, such as 2s,
+                                    100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5\
+                                    s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                                timeout: {description: 'How long the proxy waits for the reply before it closes the connection,
+                                    such as `5s`. A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
                                     .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
                                   nullable: true}
                               nullable: true
@@ -213,31 +274,39 @@ spec:
                 x-kubernetes-preserve-unknown-fields: true
                 nullable: true
               egress:
-                description: '`hosts` have the form `namespace/host`. Without `port`, the listener serves every port that
-                  no other listener names.'
+                description: The services that the sidecar knows. Without it, it knows all that are exported to its namespace.
                 type: array
                 items:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
                     hosts:
+                      description: 'The services and VirtualServices to use, as `NAMESPACE/HOST`, where `.` is this namespace
+                        and `*` is any: `./*` or `billing/*`. An entry that starts with `~` excludes hosts, so `~/*` selects
+                        none.'
                       type: array
                       items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                       x-kubernetes-preserve-unknown-fields: true
                     port:
-                      description: The port of a listener. `targetPort` is an old field that nothing reads.
+                      description: Restricts the listener to this port. A listener without one covers all remaining ports,
+                        and must come last.
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                       properties:
-                        number: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295,
-                          nullable: true}
-                        protocol: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                        name: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                        targetPort: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295,
-                          nullable: true}
+                        number: {description: 'The port number, such as 443.', type: integer, x-kubernetes-preserve-unknown-fields: true,
+                          minimum: 0, maximum: 4294967295, nullable: true}
+                        protocol: {description: '`HTTP`, `HTTPS`, `HTTP2`, `GRPC`, `GRPC-WEB`, `TLS`, `TCP` or `MONGO`.',
+                          type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                        name: {description: 'A name for the port, such as `https`. A Gateway''s port must have one.', type: string,
+                          x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                        targetPort: {description: 'An obsolete field, which meshd rejects. A Service maps ports to other ones.',
+                          type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295, nullable: true}
                       nullable: true
-                    bind: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                    bind: {description: 'The IP address of the listener. With `captureMode: NONE`, the default is 127.0.0.1.',
+                      type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                     captureMode:
+                      description: With `NONE`, the sidecar opens this port itself, and the application connects to it. Otherwise
+                        the traffic arrives at its usual outbound port.
                       type: string
                       enum: [DEFAULT, IPTABLES, NONE]
                       x-kubernetes-preserve-unknown-fields: true
@@ -245,103 +314,123 @@ spec:
                 x-kubernetes-preserve-unknown-fields: true
                 nullable: true
               inboundConnectionPool:
-                description: Limits and timeouts of the connections to a host.
+                description: Limits the connections and requests to the application. The default is the `connectionPool` of
+                  its service's DestinationRule.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
                 properties:
                   tcp:
-                    description: '`ConnectionPoolSettings.TCPSettings`. Absent values are Istio''s defaults; they apply to
-                      each proxy.'
+                    description: Limits and timeouts for all connections, including those that carry HTTP.
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                     properties:
-                      maxConnections: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648, maximum: 2147483647,
-                        nullable: true}
-                      connectTimeout: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
+                      maxConnections: {description: 'The maximum number of connections, by default unlimited. At the limit,
+                          HTTP requests wait, and TCP connections are rejected.', type: integer, x-kubernetes-preserve-unknown-fields: true,
+                        minimum: -2147483648, maximum: 2147483647, nullable: true}
+                      connectTimeout: {description: 'The time limit for connecting. The default is MeshConfig''s `connectTimeout`,
+                          which is 10 s. A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
                           .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
                         nullable: true}
                       tcpKeepalive:
-                        description: '`TCPSettings.TcpKeepalive`. Absent values come from MeshConfig, then from the proxy:
-                          3 probes, after 60 s, every 10 s.'
+                        description: TCP keepalive probes, which detect dead connections and keep idle ones open in firewalls.
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
                         properties:
-                          probes: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295,
+                          probes: {description: The number of unanswered probes after which the connection is closed. The
+                              default is 3., type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295,
                             nullable: true}
-                          time: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
-                              .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
-                            nullable: true}
-                          interval: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
-                              .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
-                            nullable: true}
+                          time: {description: 'How long a connection is idle before the first probe. The default is 60 s.
+                              A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\\
+                              .[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                          interval: {description: 'The time between two probes. The default is 10 s. A duration, such as 2s,
+                              100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5\
+                              s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true, nullable: true}
                         nullable: true
-                      maxConnectionDuration: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
+                      maxConnectionDuration: {description: 'The age at which the proxy ends a connection, such as `30m`. By
+                          default, there is no limit. A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
                           .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
                         nullable: true}
-                      idleTimeout: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
-                          .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
-                        nullable: true}
+                      idleTimeout: {description: 'Closes a connection after this time without data; `0s` means never. The
+                          default is one hour, but TCP connections between sidecars then stay open. A duration, such as 2s,
+                          100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BC\
+                          s|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true, nullable: true}
                     nullable: true
                   http:
-                    description: '`ConnectionPoolSettings.HTTPSettings`.'
+                    description: Limits and protocol settings for HTTP requests.
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                     properties:
-                      http1MaxPendingRequests: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
+                      http1MaxPendingRequests: {description: 'The maximum number of requests that wait for a connection, in
+                          any HTTP version; further ones get 503. The default is unlimited.', type: integer, x-kubernetes-preserve-unknown-fields: true,
+                        minimum: -2147483648, maximum: 2147483647, nullable: true}
+                      http2MaxRequests: {description: 'The maximum number of active requests, in any HTTP version; further
+                          ones get 503. The default is unlimited.', type: integer, x-kubernetes-preserve-unknown-fields: true,
+                        minimum: -2147483648, maximum: 2147483647, nullable: true}
+                      maxRequestsPerConnection: {description: 'Closes a connection after this number of requests, so 1 turns
+                          reuse off. The default is unlimited.', type: integer, x-kubernetes-preserve-unknown-fields: true,
+                        minimum: -2147483648, maximum: 2147483647, nullable: true}
+                      maxRetries: {description: The maximum number of retries that are active at the same time. The default
+                          is unlimited., type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
                         maximum: 2147483647, nullable: true}
-                      http2MaxRequests: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
-                        maximum: 2147483647, nullable: true}
-                      maxRequestsPerConnection: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
-                        maximum: 2147483647, nullable: true}
-                      maxRetries: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648, maximum: 2147483647,
-                        nullable: true}
-                      idleTimeout: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
-                          .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
+                      idleTimeout: {description: 'Closes a connection after this time without requests; `0s` means never.
+                          The default is `tcp.idleTimeout`, or else one hour. A duration, such as 2s, 100ms or 1h30m.', type: string,
+                        pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
                         nullable: true}
                       h2UpgradePolicy:
+                        description: With `UPGRADE`, the proxy sends HTTP/1.1 requests to the host over HTTP/2. `DEFAULT`
+                          follows MeshConfig's `h2UpgradePolicy`.
                         type: string
                         enum: [DEFAULT, DO_NOT_UPGRADE, UPGRADE]
                         x-kubernetes-preserve-unknown-fields: true
-                      useClientProtocol: {type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                      maxConcurrentStreams: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
+                      useClientProtocol: {description: Forwards each request in the HTTP version that the client used., type: boolean,
+                        x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                      maxConcurrentStreams: {description: The maximum number of concurrent requests on one HTTP/2 connection.
+                          The default is the server's limit., type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
                         maximum: 2147483647, nullable: true}
                       http2KeepAlive:
-                        description: '`HTTPSettings.ConnectionKeepalive`: HTTP/2 pings.'
+                        description: Pings that detect dead HTTP/2 connections. The proxy sends them only if you set both
+                          fields.
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
                         properties:
-                          interval: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
-                              .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
-                            nullable: true}
-                          timeout: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
+                          interval: {description: 'The time between two pings, such as `30s`. A duration, such as 2s, 100ms
+                              or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BC\
+                              s|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                          timeout: {description: 'How long the proxy waits for the reply before it closes the connection,
+                              such as `5s`. A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
                               .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
                             nullable: true}
                         nullable: true
                     nullable: true
                 nullable: true
               outboundTrafficPolicy:
-                description: What the proxy does with requests to unknown hosts.
+                description: What the sidecar does with calls to unknown hosts. The default is MeshConfig's `outboundTrafficPolicy`.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
                 properties:
                   mode:
+                    description: '`REGISTRY_ONLY` blocks these calls, and `ALLOW_ANY` forwards them.'
                     type: string
                     enum: [REGISTRY_ONLY, ALLOW_ANY]
                     x-kubernetes-preserve-unknown-fields: true
                   egressProxy:
-                    description: A service, optionally one of its subsets and one of its ports.
+                    description: With `ALLOW_ANY`, the service that gets these calls instead of their original destination.
+                      It needs a `port`.
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                     properties:
-                      host: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                      subset: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                      host: {description: 'The name of a service, or a host of a ServiceEntry. A short name such as `reviews`
+                          means a service of this resource''s namespace.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                      subset: {description: 'A subset that the host''s DestinationRule defines, such as `v2`. Without it,
+                          all endpoints get traffic.', type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                       port:
-                        description: '`port: {number: N}`.'
+                        description: 'The service''s port, as in `{number: 9080}`. The default is its only port, or else the
+                          port that the client called.'
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
                         properties:
-                          number: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295,
-                            nullable: true}
+                          number: {description: 'The service''s port, not that of its workloads.', type: integer, x-kubernetes-preserve-unknown-fields: true,
+                            minimum: 0, maximum: 4294967295, nullable: true}
                         nullable: true
                     required: [host]
                     nullable: true

@@ -24,53 +24,64 @@ spec:
         x-kubernetes-preserve-unknown-fields: true
         properties:
           spec:
-            description: Routes all connections to a port. It has exactly one rule.
+            description: Forwards all TCP connections of a port to a service, such as a database.
             type: object
             x-kubernetes-preserve-unknown-fields: true
             properties:
               rules:
-                description: The destinations of connections.
+                description: Exactly one rule, with the destinations.
                 type: array
                 items:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
                     backendRefs:
-                      description: One destination of a connection; with a weight of 0 it gets no connections.
+                      description: The services that get the connections, with their shares.
                       type: array
                       items:
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
                         properties:
-                          name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                          group: {type: string, x-kubernetes-preserve-unknown-fields: true, default: ''}
-                          kind: {type: string, x-kubernetes-preserve-unknown-fields: true, default: Service}
-                          namespace: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                          port: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648, maximum: 2147483647}
-                          weight: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 1000000,
-                            default: 1}
+                          name: {description: 'The Service''s name, or with `kind: Hostname` the host, such as `api.example.com`.',
+                            type: string, x-kubernetes-preserve-unknown-fields: true}
+                          group: {description: 'Empty for a Service, and `networking.istio.io` for a `Hostname`.', type: string,
+                            x-kubernetes-preserve-unknown-fields: true, default: ''}
+                          kind: {description: '`Service`, or `Hostname` for a host of a ServiceEntry.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                            default: Service}
+                          namespace: {description: 'The Service''s namespace, by default that of the route. A gateway''s route
+                              needs a ReferenceGrant in any other namespace.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                          port: {description: 'The service''s port, which you must set.', type: integer, x-kubernetes-preserve-unknown-fields: true,
+                            minimum: -2147483648, maximum: 2147483647}
+                          weight: {description: 'This destination''s share of the traffic, relative to the sum of all weights.
+                              With 0, it gets none.', type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0,
+                            maximum: 1000000, default: 1}
                         required: [name]
                       x-kubernetes-preserve-unknown-fields: true
-                    name: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                    name: {description: 'A name for the rule, for your own reference.', type: string, x-kubernetes-preserve-unknown-fields: true}
                   required: [backendRefs]
                 x-kubernetes-preserve-unknown-fields: true
               parentRefs:
-                description: 'The parent of a route: the listeners of a Gateway, or, for requests within the mesh, a Service.
-                  The `kind` ServiceEntry of `networking.istio.io` is an extension by Istio.'
+                description: The Gateways whose `TCP` listeners use this route, or the services to whose callers it applies.
                 type: array
                 items:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
-                    name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                    group: {type: string, x-kubernetes-preserve-unknown-fields: true, default: gateway.networking.k8s.io}
-                    kind: {type: string, x-kubernetes-preserve-unknown-fields: true, default: Gateway}
-                    namespace: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                    sectionName: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                    port: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648, maximum: 2147483647}
+                    name: {description: The parent's name., type: string, x-kubernetes-preserve-unknown-fields: true}
+                    group: {description: 'The parent''s API group. Write `""` for a Service, and `networking.istio.io` for
+                        a ServiceEntry.', type: string, x-kubernetes-preserve-unknown-fields: true, default: gateway.networking.k8s.io}
+                    kind: {description: '`Gateway`, `ListenerSet`, `Service` or `ServiceEntry`.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                      default: Gateway}
+                    namespace: {description: 'The parent''s namespace, by default that of the route. A route for another namespace''s
+                        service applies only to the callers in the route''s namespace.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                    sectionName: {description: 'The name of one listener of the Gateway; without it, the route attaches to
+                        all that accept it. For a service, use `port` instead.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                    port: {description: Attaches the route only to this port of the parent., type: integer, x-kubernetes-preserve-unknown-fields: true,
+                      minimum: -2147483648, maximum: 2147483647}
                   required: [name]
                 x-kubernetes-preserve-unknown-fields: true
               useDefaultGateways:
+                description: 'With `All`, the route also attaches to each Gateway with `defaultScope: All` that accepts it.'
                 type: string
                 enum: [All, None]
                 x-kubernetes-preserve-unknown-fields: true

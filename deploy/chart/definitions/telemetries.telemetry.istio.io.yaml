@@ -22,225 +22,249 @@ spec:
         x-kubernetes-preserve-unknown-fields: true
         properties:
           spec:
-            description: Settings for workloads, a namespace or the whole mesh.
+            description: Configures the traces, metrics and access logs of workloads, a namespace or the whole mesh.
             type: object
             x-kubernetes-preserve-unknown-fields: true
             properties:
               selector:
-                description: '`istio.type.v1beta1`: workloads that have all of these labels.'
+                description: Selects workloads by their labels. Without a selector or target, the resource applies to the
+                  whole namespace.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
                 properties:
                   matchLabels:
+                    description: 'The labels that a workload must all have, such as `{app: reviews}`.'
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                     additionalProperties: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                     nullable: true
                 nullable: true
               targetRef:
-                description: The object that a policy applies to, instead of a selector.
+                description: The older form of `targetRefs`, for one resource.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
                 properties:
-                  kind: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                  name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                  group: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                  namespace: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                  kind: {description: '`Gateway`, `GatewayClass`, `Service` or `ServiceEntry`.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                  name: {description: The name of the resource., type: string, x-kubernetes-preserve-unknown-fields: true}
+                  group: {description: 'Its API group, such as `gateway.networking.k8s.io`. A Service has none.', type: string,
+                    x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                  namespace: {description: It must be empty., type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                 required: [kind, name]
                 nullable: true
               targetRefs:
-                description: The object that a policy applies to, instead of a selector.
+                description: A resource of the same namespace to which the policy applies, instead of a selector.
                 type: array
                 items:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
-                    kind: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                    name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                    group: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                    namespace: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                    kind: {description: '`Gateway`, `GatewayClass`, `Service` or `ServiceEntry`.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                    name: {description: The name of the resource., type: string, x-kubernetes-preserve-unknown-fields: true}
+                    group: {description: 'Its API group, such as `gateway.networking.k8s.io`. A Service has none.', type: string,
+                      x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                    namespace: {description: It must be empty., type: string, x-kubernetes-preserve-unknown-fields: true,
+                      nullable: true}
                   required: [kind, name]
                 x-kubernetes-preserve-unknown-fields: true
                 nullable: true
               tracing:
-                description: Settings for traces; absent values are inherited.
+                description: Settings for traces. A field that you omit is inherited from the namespace or mesh.
                 type: array
                 items:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
                     match:
-                      description: '`Tracing.TracingSelector` and `AccessLogging.LogSelector`.'
+                      description: Limits the entry to the requests that a workload sends, or to those that it receives.
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                       properties:
                         mode:
+                          description: '`CLIENT` selects outbound requests, and `SERVER` inbound ones.'
                           type: string
                           enum: [CLIENT_AND_SERVER, CLIENT, SERVER]
                           x-kubernetes-preserve-unknown-fields: true
                       nullable: true
                     providers:
-                      description: The name of one of MeshConfig's `extensionProviders`.
+                      description: The collector that gets the spans. Only the first one is used.
                       type: array
                       items:
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
                         properties:
-                          name: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          name: {description: 'Its name in MeshConfig''s `extensionProviders`, or a built-in one such as `envoy`
+                              or `prometheus`.', type: string, x-kubernetes-preserve-unknown-fields: true}
                         required: [name]
                       x-kubernetes-preserve-unknown-fields: true
                       nullable: true
-                    randomSamplingPercentage: {type: number, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                    disableSpanReporting: {type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                    randomSamplingPercentage: {description: 'The percentage of requests that start a trace, unless their headers
+                        decide: 1 by default.', type: number, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                    disableSpanReporting: {description: 'If true, the proxy sends no spans.', type: boolean, x-kubernetes-preserve-unknown-fields: true,
+                      nullable: true}
                     customTags:
+                      description: Further tags of each span, by their names.
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                       additionalProperties:
-                        description: Exactly one of these fields.
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
                         properties:
                           literal:
-                            description: A tag with a fixed value.
+                            description: A fixed value.
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             properties:
-                              value: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                              value: {description: The text of the tag., type: string, x-kubernetes-preserve-unknown-fields: true}
                             required: [value]
                             nullable: true
                           environment:
-                            description: A tag with the value of an environment variable of the proxy.
+                            description: The value of an environment variable of the proxy.
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             properties:
-                              name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                              defaultValue: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                              name: {description: The name of the variable., type: string, x-kubernetes-preserve-unknown-fields: true}
+                              defaultValue: {description: The value if the variable is not set., type: string, x-kubernetes-preserve-unknown-fields: true,
+                                nullable: true}
                             required: [name]
                             nullable: true
                           header:
-                            description: A tag with the value of a request header.
+                            description: The value of a request header.
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             properties:
-                              name: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                              defaultValue: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                              name: {description: The name of the header., type: string, x-kubernetes-preserve-unknown-fields: true}
+                              defaultValue: {description: The value if the request lacks the header., type: string, x-kubernetes-preserve-unknown-fields: true,
+                                nullable: true}
                             required: [name]
                             nullable: true
                           formatter:
-                            description: A tag with the value of access log operators.
+                            description: A value in the format of access logs.
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             properties:
-                              value: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                              value: {description: 'A text with operators, such as `%PROTOCOL%`.', type: string, x-kubernetes-preserve-unknown-fields: true}
                             required: [value]
                             nullable: true
                         nullable: true
                       nullable: true
-                    useRequestIdForTraceSampling: {type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                    enableIstioTags: {type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                    disableContextPropagation: {type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                    useRequestIdForTraceSampling: {description: 'If false, every request is sampled unless its headers opt
+                        out.', type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                    enableIstioTags: {description: 'If false, spans omit the tags that begin with `istio.`.', type: boolean,
+                      x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                    disableContextPropagation: {description: 'If true, the proxy adds no trace headers to the requests that
+                        it forwards.', type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                 x-kubernetes-preserve-unknown-fields: true
                 nullable: true
               metrics:
-                description: Settings for metrics; without `reportingInterval` the interval is 5 s.
+                description: Settings for metrics.
                 type: array
                 items:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
                     providers:
-                      description: The name of one of MeshConfig's `extensionProviders`.
+                      description: The providers to which the entry applies. Without them, it applies to the default ones.
                       type: array
                       items:
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
                         properties:
-                          name: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          name: {description: 'Its name in MeshConfig''s `extensionProviders`, or a built-in one such as `envoy`
+                              or `prometheus`.', type: string, x-kubernetes-preserve-unknown-fields: true}
                         required: [name]
                       x-kubernetes-preserve-unknown-fields: true
                       nullable: true
                     overrides:
-                      description: A change of some metrics.
+                      description: Changes of metrics, which apply in this order.
                       type: array
                       items:
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
                         properties:
                           match:
-                            description: One of Istio's metrics, or another metric by its name; without either, all metrics.
+                            description: The metrics to change. Without `metric` and `customMetric`, it selects all.
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             properties:
                               metric:
+                                description: One of the standard metrics. `REQUEST_COUNT` is `istio_requests_total`.
                                 type: string
                                 enum: [ALL_METRICS, REQUEST_COUNT, REQUEST_DURATION, REQUEST_SIZE, RESPONSE_SIZE, TCP_OPENED_CONNECTIONS,
                                   TCP_CLOSED_CONNECTIONS, TCP_SENT_BYTES, TCP_RECEIVED_BYTES, GRPC_REQUEST_MESSAGES, GRPC_RESPONSE_MESSAGES]
                                 x-kubernetes-preserve-unknown-fields: true
-                              customMetric: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                              customMetric: {description: A standard metric by its name in Prometheus. It cannot create a
+                                  metric., type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                               mode:
+                                description: '`CLIENT` selects outbound traffic, and `SERVER` inbound traffic.'
                                 type: string
                                 enum: [CLIENT_AND_SERVER, CLIENT, SERVER]
                                 x-kubernetes-preserve-unknown-fields: true
                             nullable: true
-                          disabled: {type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                          disabled: {description: 'If true, the proxy does not report these metrics.', type: boolean, x-kubernetes-preserve-unknown-fields: true,
+                            nullable: true}
                           tagOverrides:
+                            description: The labels to change, by their names.
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             additionalProperties:
-                              description: '`value` is a CEL expression, for UPSERT only.'
                               type: object
                               x-kubernetes-preserve-unknown-fields: true
                               properties:
                                 operation:
+                                  description: '`UPSERT` adds the label or replaces its value, and `REMOVE` drops it.'
                                   type: string
                                   enum: [UPSERT, REMOVE]
                                   x-kubernetes-preserve-unknown-fields: true
-                                value: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                                value: {description: 'For `UPSERT`: a CEL expression, such as `request.host`.', type: string,
+                                  x-kubernetes-preserve-unknown-fields: true, nullable: true}
                               nullable: true
                             nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                       nullable: true
-                    reportingInterval: {description: 'A duration, such as 2s, 100ms or 1h30m. This field has no effect in
-                        a mesh.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$",
-                      x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                    reportingInterval: {description: 'No effect. It concerns only Istio''s own components or Kubernetes. A
+                        duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5\
+                        s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true, nullable: true}
                 x-kubernetes-preserve-unknown-fields: true
                 nullable: true
               accessLogging:
-                description: Settings for access logs; without `providers` the default ones apply.
+                description: Settings for access logs.
                 type: array
                 items:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
                     match:
-                      description: '`Tracing.TracingSelector` and `AccessLogging.LogSelector`.'
+                      description: Limits the entry to the requests that a workload sends, or to those that it receives.
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                       properties:
                         mode:
+                          description: '`CLIENT` selects outbound requests, and `SERVER` inbound ones.'
                           type: string
                           enum: [CLIENT_AND_SERVER, CLIENT, SERVER]
                           x-kubernetes-preserve-unknown-fields: true
                       nullable: true
                     providers:
-                      description: The name of one of MeshConfig's `extensionProviders`.
+                      description: The destinations and formats of the log. Without them, the default ones apply.
                       type: array
                       items:
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
                         properties:
-                          name: {type: string, x-kubernetes-preserve-unknown-fields: true}
+                          name: {description: 'Its name in MeshConfig''s `extensionProviders`, or a built-in one such as `envoy`
+                              or `prometheus`.', type: string, x-kubernetes-preserve-unknown-fields: true}
                         required: [name]
                       x-kubernetes-preserve-unknown-fields: true
                       nullable: true
-                    disabled: {type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                    disabled: {description: 'If true, these providers log nothing.', type: boolean, x-kubernetes-preserve-unknown-fields: true,
+                      nullable: true}
                     filter:
-                      description: '`AccessLogging.Filter`: a CEL expression; the proxy logs only requests for which it is
-                        true.'
+                      description: Limits the log to some requests.
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                       properties:
-                        expression: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                        expression: {description: 'A CEL expression that must be true, such as `response.code >= 500`.', type: string,
+                          x-kubernetes-preserve-unknown-fields: true, nullable: true}
                       nullable: true
                 x-kubernetes-preserve-unknown-fields: true
                 nullable: true

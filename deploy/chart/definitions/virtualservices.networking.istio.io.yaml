@@ -22,574 +22,694 @@ spec:
         x-kubernetes-preserve-unknown-fields: true
         properties:
           spec:
-            description: Routes for hosts. Empty `gateways` mean `("mesh",)`, an empty `exportTo` means `("*",)`.
+            description: Routes the requests and connections for a host, and sets their timeouts, retries and headers.
             type: object
             x-kubernetes-preserve-unknown-fields: true
             properties:
               hosts:
+                description: The hosts that clients call, such as `reviews`, `shop.example.com` or `*.example.com`; a short
+                  name means a service of this namespace. Leave it out only in a delegate.
                 type: array
                 items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                 x-kubernetes-preserve-unknown-fields: true
                 nullable: true
               gateways:
+                description: The Gateways that use these routes, as `NAME` or `NAMESPACE/NAME`, and `mesh` for all sidecars.
+                  The default is `[mesh]`.
                 type: array
                 items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                 x-kubernetes-preserve-unknown-fields: true
                 nullable: true
               http:
-                description: A route. The first route that matches applies. A route without `match` matches all requests.
+                description: The rules for HTTP and gRPC requests. The first one that matches applies, and if none does, the
+                  response is 404.
                 type: array
                 items:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
-                    name: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                    name: {description: 'A name for the rule, which appears in access logs.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                      nullable: true}
                     match:
-                      description: 'A condition on requests: all fields must match. `sourceLabels`, `sourceNamespace` and
-                        `gateways` are conditions on the proxy, not on the request.'
+                      description: The rule applies if any of these conditions matches. Without conditions, it applies to
+                        all requests.
                       type: array
                       items:
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
                         properties:
-                          name: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                          name: {description: 'A name for access logs, where it follows the rule''s name and a dot.', type: string,
+                            x-kubernetes-preserve-unknown-fields: true, nullable: true}
                           uri:
-                            description: Exactly one of the three fields. Without any (`{}`) it means "the value is present".
-                              `regex` is RE2 and must match the whole string.
+                            description: 'Matches the path without the query string, as in `{prefix: /api}`.'
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             properties:
-                              exact: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                              prefix: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                              regex: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                              exact: {description: 'The whole text, with this case.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                                nullable: true}
+                              prefix: {description: The beginning of the text., type: string, x-kubernetes-preserve-unknown-fields: true,
+                                nullable: true}
+                              regex: {description: An RE2 expression that must match the whole text., type: string, x-kubernetes-preserve-unknown-fields: true,
+                                nullable: true}
                             nullable: true
                           scheme:
-                            description: Exactly one of the three fields. Without any (`{}`) it means "the value is present".
-                              `regex` is RE2 and must match the whole string.
+                            description: Matches `http` or `https`.
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             properties:
-                              exact: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                              prefix: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                              regex: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                              exact: {description: 'The whole text, with this case.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                                nullable: true}
+                              prefix: {description: The beginning of the text., type: string, x-kubernetes-preserve-unknown-fields: true,
+                                nullable: true}
+                              regex: {description: An RE2 expression that must match the whole text., type: string, x-kubernetes-preserve-unknown-fields: true,
+                                nullable: true}
                             nullable: true
                           method:
-                            description: Exactly one of the three fields. Without any (`{}`) it means "the value is present".
-                              `regex` is RE2 and must match the whole string.
+                            description: 'Matches the method, as in `{exact: GET}`.'
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             properties:
-                              exact: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                              prefix: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                              regex: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                              exact: {description: 'The whole text, with this case.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                                nullable: true}
+                              prefix: {description: The beginning of the text., type: string, x-kubernetes-preserve-unknown-fields: true,
+                                nullable: true}
+                              regex: {description: An RE2 expression that must match the whole text., type: string, x-kubernetes-preserve-unknown-fields: true,
+                                nullable: true}
                             nullable: true
                           authority:
-                            description: Exactly one of the three fields. Without any (`{}`) it means "the value is present".
-                              `regex` is RE2 and must match the whole string.
+                            description: Matches the Host header, including its port if the client sends one.
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             properties:
-                              exact: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                              prefix: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                              regex: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                              exact: {description: 'The whole text, with this case.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                                nullable: true}
+                              prefix: {description: The beginning of the text., type: string, x-kubernetes-preserve-unknown-fields: true,
+                                nullable: true}
+                              regex: {description: An RE2 expression that must match the whole text., type: string, x-kubernetes-preserve-unknown-fields: true,
+                                nullable: true}
                             nullable: true
                           headers:
+                            description: 'Matches headers by name, as in `x-user: {exact: anna}`; `{}` requires only that
+                              the header exists. At a gateway, the name `@request.auth.claims.NAME` matches a claim of a verified
+                              token.'
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             additionalProperties:
-                              description: Exactly one of the three fields. Without any (`{}`) it means "the value is present".
-                                `regex` is RE2 and must match the whole string.
                               type: object
                               x-kubernetes-preserve-unknown-fields: true
                               properties:
-                                exact: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                                prefix: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                                regex: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                                exact: {description: 'The whole text, with this case.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                                  nullable: true}
+                                prefix: {description: The beginning of the text., type: string, x-kubernetes-preserve-unknown-fields: true,
+                                  nullable: true}
+                                regex: {description: An RE2 expression that must match the whole text., type: string, x-kubernetes-preserve-unknown-fields: true,
+                                  nullable: true}
                               nullable: true
                             nullable: true
-                          port: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295,
-                            nullable: true}
+                          port: {description: 'Restricts the rule to requests for this port of the service or gateway. With
+                              0, it applies to all ports.', type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0,
+                            maximum: 4294967295, nullable: true}
                           sourceLabels:
+                            description: Restricts the rule to the proxies of calling workloads that have all these labels.
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             additionalProperties: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                             nullable: true
                           gateways:
+                            description: Restricts the rule to these of the VirtualService's `gateways`, where `mesh` means
+                              the sidecars. If you set it, `sourceLabels` and `sourceNamespace` are ignored.
                             type: array
                             items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                             x-kubernetes-preserve-unknown-fields: true
                             nullable: true
                           queryParams:
+                            description: 'Matches query parameters by name, as in `debug: {exact: "1"}`; `{}` requires only
+                              that the parameter exists.'
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             additionalProperties:
-                              description: Exactly one of the three fields. Without any (`{}`) it means "the value is present".
-                                `regex` is RE2 and must match the whole string.
                               type: object
                               x-kubernetes-preserve-unknown-fields: true
                               properties:
-                                exact: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                                prefix: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                                regex: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                                exact: {description: 'The whole text, with this case.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                                  nullable: true}
+                                prefix: {description: The beginning of the text., type: string, x-kubernetes-preserve-unknown-fields: true,
+                                  nullable: true}
+                                regex: {description: An RE2 expression that must match the whole text., type: string, x-kubernetes-preserve-unknown-fields: true,
+                                  nullable: true}
                               nullable: true
                             nullable: true
-                          ignoreUriCase: {type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                          ignoreUriCase: {description: Makes `exact` and `prefix` in `uri` case-insensitive., type: boolean,
+                            x-kubernetes-preserve-unknown-fields: true, nullable: true}
                           withoutHeaders:
+                            description: Excludes the requests that have any of these headers with a matching value; `{}`
+                              excludes every value.
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             additionalProperties:
-                              description: Exactly one of the three fields. Without any (`{}`) it means "the value is present".
-                                `regex` is RE2 and must match the whole string.
                               type: object
                               x-kubernetes-preserve-unknown-fields: true
                               properties:
-                                exact: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                                prefix: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                                regex: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                                exact: {description: 'The whole text, with this case.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                                  nullable: true}
+                                prefix: {description: The beginning of the text., type: string, x-kubernetes-preserve-unknown-fields: true,
+                                  nullable: true}
+                                regex: {description: An RE2 expression that must match the whole text., type: string, x-kubernetes-preserve-unknown-fields: true,
+                                  nullable: true}
                               nullable: true
                             nullable: true
-                          sourceNamespace: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                          statPrefix: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                          sourceNamespace: {description: Restricts the rule to the proxies of calling workloads in this namespace.,
+                            type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                          statPrefix: {description: 'Turns on separate metrics for these requests (`envoy_vhost_route_upstream_rq_*`),
+                              with this name in the label `envoy_route`.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                            nullable: true}
                         nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                       nullable: true
                     route:
-                      description: One destination of a route. If there are several, a destination with weight 0 gets no requests.
+                      description: The services that get the requests, with their shares.
                       type: array
                       items:
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
                         properties:
                           destination:
-                            description: A service, optionally one of its subsets and one of its ports.
+                            description: The service that gets the requests.
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             properties:
-                              host: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                              subset: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                              host: {description: 'The name of a service, or a host of a ServiceEntry. A short name such as
+                                  `reviews` means a service of this resource''s namespace.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                              subset: {description: 'A subset that the host''s DestinationRule defines, such as `v2`. Without
+                                  it, all endpoints get traffic.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                                nullable: true}
                               port:
-                                description: '`port: {number: N}`.'
+                                description: 'The service''s port, as in `{number: 9080}`. The default is its only port, or
+                                  else the port that the client called.'
                                 type: object
                                 x-kubernetes-preserve-unknown-fields: true
                                 properties:
-                                  number: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295,
-                                    nullable: true}
+                                  number: {description: 'The service''s port, not that of its workloads.', type: integer,
+                                    x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295, nullable: true}
                                 nullable: true
                             required: [host]
-                          weight: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648, maximum: 2147483647,
-                            nullable: true}
+                          weight: {description: 'This destination''s share of the requests, relative to the sum of all weights.
+                              A single destination needs no weight, but among several, one with 0 gets no requests.', type: integer,
+                            x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648, maximum: 2147483647, nullable: true}
                           headers:
-                            description: Changes of the headers of the request and of the response.
+                            description: Changes headers only for the requests that go to this destination.
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             properties:
                               request:
-                                description: 'Changes of headers, applied in this order: remove, set, add.'
+                                description: Changes the request before the proxy forwards it.
                                 type: object
                                 x-kubernetes-preserve-unknown-fields: true
                                 properties:
                                   set:
+                                    description: Headers and their values, which replace any existing ones. A value can contain
+                                      operators of the access log, such as `%REQ(x-user)%`.
                                     type: object
                                     x-kubernetes-preserve-unknown-fields: true
                                     additionalProperties: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                                     nullable: true
                                   add:
+                                    description: Headers and their values, which are added after any existing ones.
                                     type: object
                                     x-kubernetes-preserve-unknown-fields: true
                                     additionalProperties: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                                     nullable: true
                                   remove:
+                                    description: The names of the headers to remove.
                                     type: array
                                     items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                     x-kubernetes-preserve-unknown-fields: true
                                     nullable: true
                                 nullable: true
                               response:
-                                description: 'Changes of headers, applied in this order: remove, set, add.'
+                                description: Changes the response before the client gets it.
                                 type: object
                                 x-kubernetes-preserve-unknown-fields: true
                                 properties:
                                   set:
+                                    description: Headers and their values, which replace any existing ones. A value can contain
+                                      operators of the access log, such as `%REQ(x-user)%`.
                                     type: object
                                     x-kubernetes-preserve-unknown-fields: true
                                     additionalProperties: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                                     nullable: true
                                   add:
+                                    description: Headers and their values, which are added after any existing ones.
                                     type: object
                                     x-kubernetes-preserve-unknown-fields: true
                                     additionalProperties: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                                     nullable: true
                                   remove:
+                                    description: The names of the headers to remove.
                                     type: array
                                     items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                     x-kubernetes-preserve-unknown-fields: true
                                     nullable: true
                                 nullable: true
                             nullable: true
-                          appendRequestHeaders: {x-kubernetes-preserve-unknown-fields: true, nullable: true, description: This
-                              field has no effect in a mesh.}
-                          appendResponseHeaders: {x-kubernetes-preserve-unknown-fields: true, nullable: true, description: This
-                              field has no effect in a mesh.}
-                          removeResponseHeaders: {x-kubernetes-preserve-unknown-fields: true, nullable: true, description: This
-                              field has no effect in a mesh.}
+                          appendRequestHeaders: {description: No effect. It concerns only Istio's own components or Kubernetes.,
+                            x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                          appendResponseHeaders: {description: No effect. It concerns only Istio's own components or Kubernetes.,
+                            x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                          removeResponseHeaders: {description: No effect. It concerns only Istio's own components or Kubernetes.,
+                            x-kubernetes-preserve-unknown-fields: true, nullable: true}
                         required: [destination]
                       x-kubernetes-preserve-unknown-fields: true
                       nullable: true
                     redirect:
-                      description: Respond with a redirect. Fields that are not set keep the value of the request.
+                      description: Responds with a redirect instead of forwarding the request.
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                       properties:
-                        uri: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                        authority: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                        port: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295,
+                        uri: {description: 'Replaces the whole path, as in `/new`.', type: string, x-kubernetes-preserve-unknown-fields: true,
                           nullable: true}
+                        authority: {description: 'Replaces the host, as in `www.example.com`.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                          nullable: true}
+                        port: {description: Replaces the port., type: integer, x-kubernetes-preserve-unknown-fields: true,
+                          minimum: 0, maximum: 4294967295, nullable: true}
                         derivePort:
+                          description: 'Instead of `port`: `FROM_PROTOCOL_DEFAULT` uses 80 or 443 according to `scheme`, and
+                            `FROM_REQUEST_PORT` uses the port that the client called.'
                           type: string
                           enum: [FROM_PROTOCOL_DEFAULT, FROM_REQUEST_PORT]
                           x-kubernetes-preserve-unknown-fields: true
-                        scheme: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                        redirectCode: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295,
+                        scheme: {description: 'Replaces the scheme, as in `https`.', type: string, x-kubernetes-preserve-unknown-fields: true,
                           nullable: true}
-                        prefixRewrite: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                        redirectCode: {description: 'The status: 301, 302, 303, 307 or 308. 0 means 301.', type: integer,
+                          x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295, nullable: true}
+                        prefixRewrite: {description: 'Instead of `uri`: replaces only the prefix that the rule''s `match`
+                            names, and keeps the rest of the path.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                          nullable: true}
                       nullable: true
                     directResponse:
-                      description: Respond directly with this status and body.
+                      description: Responds with a fixed status and body instead of forwarding the request.
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                       properties:
-                        status: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295}
+                        status: {description: 'The HTTP status, such as 503.', type: integer, x-kubernetes-preserve-unknown-fields: true,
+                          minimum: 0, maximum: 4294967295}
                         body:
-                          description: Exactly one of the two fields; `bytes` is base64.
+                          description: The body, which is empty by default. Set its `content-type` with the rule's `headers`.
                           type: object
                           x-kubernetes-preserve-unknown-fields: true
                           properties:
-                            string: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                            bytes: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                            string: {description: The body as text., type: string, x-kubernetes-preserve-unknown-fields: true,
+                              nullable: true}
+                            bytes: {description: 'A binary body, in base64.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                              nullable: true}
                           nullable: true
                       required: [status]
                       nullable: true
                     delegate:
-                      description: Another VirtualService that has the routes for this match.
+                      description: Passes the matching requests to the rules of another VirtualService.
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                       properties:
-                        name: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                        namespace: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                        name: {description: The name of that VirtualService., type: string, x-kubernetes-preserve-unknown-fields: true,
+                          nullable: true}
+                        namespace: {description: Its namespace. The default is that of this resource., type: string, x-kubernetes-preserve-unknown-fields: true,
+                          nullable: true}
                       nullable: true
                     rewrite:
-                      description: Changes of path or authority before forwarding.
+                      description: Changes the path or the host of a request before the proxy forwards it.
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                       properties:
-                        uri: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                        authority: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                        uri: {description: 'The new path. It replaces only the prefix if the rule matches by prefix (`/` without
+                            a `uri` match), and otherwise the whole path.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                          nullable: true}
+                        authority: {description: The new Host header., type: string, x-kubernetes-preserve-unknown-fields: true,
+                          nullable: true}
                         uriRegexRewrite:
-                          description: RE2 pattern and substitution (`\1`).
+                          description: 'Instead of `uri`: rewrites the path with a regular expression.'
                           type: object
                           x-kubernetes-preserve-unknown-fields: true
                           properties:
-                            match: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                            rewrite: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                            match: {description: 'The RE2 expression for the part of the path to replace, such as `^/users/(\d+)$`.',
+                              type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                            rewrite: {description: 'The replacement, in which `\1` is the first group, such as `/profiles/\1`.',
+                              type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                           nullable: true
                       nullable: true
-                    timeout: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
-                        .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
+                    timeout: {description: 'The time limit for the whole response, including retries, such as `5s`; a request
+                        that exceeds it gets 504. By default, there is none. A duration, such as 2s, 100ms or 1h30m.', type: string,
+                      pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
                       nullable: true}
                     retries:
-                      description: Retries. `attempts` 0 or absent turns them off; an empty `retryOn` means the default list.
+                      description: When and how often to repeat a failed request. The default is MeshConfig's `defaultHttpRetryPolicy`,
+                        or else two retries after connection errors.
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                       properties:
-                        attempts: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648, maximum: 2147483647,
-                          nullable: true}
-                        perTryTimeout: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
+                        attempts: {description: The maximum number of retries after the first attempt. 0 or no value turns
+                            retries off., type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
+                          maximum: 2147483647, nullable: true}
+                        perTryTimeout: {description: 'The time limit of each attempt, such as `500ms`. Without it, only the
+                            rule''s `timeout` applies. A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
                             .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
                           nullable: true}
-                        retryOn: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                        retryRemoteLocalities: {type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                        retryIgnorePreviousHosts: {type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                        backoff: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
-                            .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
+                        retryOn: {description: 'The failures to retry, separated by commas, such as `5xx`, `gateway-error`,
+                            `reset`, `429` or gRPC''s `unavailable`. The default is `connect-failure,refused-stream`.', type: string,
+                          x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                        retryRemoteLocalities: {description: 'With `true`, a retry can go to another locality after two failures.',
+                          type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                        retryIgnorePreviousHosts: {description: 'Whether a retry avoids the endpoints that were already tried.
+                            The default is `true`, except with `consistentHash`.', type: boolean, x-kubernetes-preserve-unknown-fields: true,
+                          nullable: true}
+                        backoff: {description: 'The longest random pause before the first retry, by default 25 ms. It doubles
+                            with each retry, up to ten times this value. A duration, such as 2s, 100ms or 1h30m.', type: string,
+                          pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
                           nullable: true}
                       nullable: true
                     fault:
-                      description: First the delay, then the abort; each has its own probability.
+                      description: Injects delays and errors, to test how callers handle them.
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                       properties:
                         delay:
-                          description: '`HTTPFaultInjection.Delay`. Without a percentage it has no effect. `exponentialDelay`
-                            is the mean of an exponential distribution of delays.'
+                          description: Delays a share of the requests before the proxy forwards them.
                           type: object
                           x-kubernetes-preserve-unknown-fields: true
                           properties:
-                            fixedDelay: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
+                            fixedDelay: {description: 'The delay, such as `2s`. A duration, such as 2s, 100ms or 1h30m.',
+                              type: string, pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$",
+                              x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                            exponentialDelay: {description: 'Instead of `fixedDelay`: the mean of random, exponentially distributed
+                                delays. A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
                                 .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
                               nullable: true}
-                            exponentialDelay: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
-                                .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
-                              nullable: true}
-                            percent: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648, maximum: 2147483647,
-                              nullable: true}
+                            percent: {description: 'The old form of `percentage`, as a whole number.', type: integer, x-kubernetes-preserve-unknown-fields: true,
+                              minimum: -2147483648, maximum: 2147483647, nullable: true}
                             percentage:
-                              description: A percentage from 0.0 to 100.0.
+                              description: 'The share of requests to delay, as in `{value: 10}`. Without it or `percent`,
+                                none is delayed.'
                               type: object
                               x-kubernetes-preserve-unknown-fields: true
                               properties:
-                                value: {type: number, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                                value: {description: A percentage from 0 to 100., type: number, x-kubernetes-preserve-unknown-fields: true,
+                                  nullable: true}
                               nullable: true
                           nullable: true
                         abort:
-                          description: '`HTTPFaultInjection.Abort`. Without a percentage it has no effect. `http2Error` resets
-                            the stream with this error code, such as `REFUSED_STREAM`; over HTTP/1.1 it closes the connection.'
+                          description: Fails a share of the requests instead of forwarding them. Set one kind of error.
                           type: object
                           x-kubernetes-preserve-unknown-fields: true
                           properties:
-                            httpStatus: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
-                              maximum: 2147483647, nullable: true}
-                            grpcStatus: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                            http2Error: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                            httpStatus: {description: 'The HTTP status of the response, such as 503.', type: integer, x-kubernetes-preserve-unknown-fields: true,
+                              minimum: -2147483648, maximum: 2147483647, nullable: true}
+                            grpcStatus: {description: 'The gRPC status of the response, such as `UNAVAILABLE`.', type: string,
+                              x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                            http2Error: {description: 'Resets the stream with this HTTP/2 error, such as `REFUSED_STREAM`.
+                                Over HTTP/1.1, the proxy closes the connection.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                              nullable: true}
                             percentage:
-                              description: A percentage from 0.0 to 100.0.
+                              description: 'The share of requests to fail, as in `{value: 10}`. Without it, none fails.'
                               type: object
                               x-kubernetes-preserve-unknown-fields: true
                               properties:
-                                value: {type: number, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                                value: {description: A percentage from 0 to 100., type: number, x-kubernetes-preserve-unknown-fields: true,
+                                  nullable: true}
                               nullable: true
                           nullable: true
                       nullable: true
                     mirror:
-                      description: A service, optionally one of its subsets and one of its ports.
+                      description: One service that gets copies of the requests, and whose responses are discarded.
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                       properties:
-                        host: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                        subset: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                        host: {description: 'The name of a service, or a host of a ServiceEntry. A short name such as `reviews`
+                            means a service of this resource''s namespace.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                        subset: {description: 'A subset that the host''s DestinationRule defines, such as `v2`. Without it,
+                            all endpoints get traffic.', type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                         port:
-                          description: '`port: {number: N}`.'
+                          description: 'The service''s port, as in `{number: 9080}`. The default is its only port, or else
+                            the port that the client called.'
                           type: object
                           x-kubernetes-preserve-unknown-fields: true
                           properties:
-                            number: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295,
-                              nullable: true}
+                            number: {description: 'The service''s port, not that of its workloads.', type: integer, x-kubernetes-preserve-unknown-fields: true,
+                              minimum: 0, maximum: 4294967295, nullable: true}
                           nullable: true
                       required: [host]
                       nullable: true
                     mirrors:
-                      description: 'A mirror: copies a share of the requests; without a percentage, all requests.'
+                      description: 'Instead of `mirror`: several services that get copies, each with its own share.'
                       type: array
                       items:
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
                         properties:
                           destination:
-                            description: A service, optionally one of its subsets and one of its ports.
+                            description: The service that gets the copies.
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             properties:
-                              host: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                              subset: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                              host: {description: 'The name of a service, or a host of a ServiceEntry. A short name such as
+                                  `reviews` means a service of this resource''s namespace.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                              subset: {description: 'A subset that the host''s DestinationRule defines, such as `v2`. Without
+                                  it, all endpoints get traffic.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                                nullable: true}
                               port:
-                                description: '`port: {number: N}`.'
+                                description: 'The service''s port, as in `{number: 9080}`. The default is its only port, or
+                                  else the port that the client called.'
                                 type: object
                                 x-kubernetes-preserve-unknown-fields: true
                                 properties:
-                                  number: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295,
-                                    nullable: true}
+                                  number: {description: 'The service''s port, not that of its workloads.', type: integer,
+                                    x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295, nullable: true}
                                 nullable: true
                             required: [host]
                           percentage:
-                            description: A percentage from 0.0 to 100.0.
+                            description: 'The share of requests to copy, as in `{value: 10}`. The default is all.'
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             properties:
-                              value: {type: number, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                              value: {description: A percentage from 0 to 100., type: number, x-kubernetes-preserve-unknown-fields: true,
+                                nullable: true}
                             nullable: true
                         required: [destination]
                       x-kubernetes-preserve-unknown-fields: true
                       nullable: true
-                    mirrorPercent: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295,
-                      nullable: true}
+                    mirrorPercent: {description: 'The old form of `mirrorPercentage`, as a whole number.', type: integer,
+                      x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295, nullable: true}
                     mirrorPercentage:
-                      description: A percentage from 0.0 to 100.0.
+                      description: 'The share of requests that `mirror` gets, as in `{value: 10}`. The default is all.'
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                       properties:
-                        value: {type: number, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                        value: {description: A percentage from 0 to 100., type: number, x-kubernetes-preserve-unknown-fields: true,
+                          nullable: true}
                       nullable: true
                     corsPolicy:
-                      description: 'The allowed origins. `allowOrigin` is the old form of `allowOrigins`: exact values, or
-                        `*`.'
+                      description: Lets web pages from other origins call these routes (CORS).
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                       properties:
                         allowOrigin:
+                          description: 'The old form of `allowOrigins`: exact origins, or `*`. It is ignored if you set both.'
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         allowOrigins:
-                          description: Exactly one of the three fields. Without any (`{}`) it means "the value is present".
-                            `regex` is RE2 and must match the whole string.
+                          description: 'The origins that may call, as in `[{exact: "https://www.example.com"}]`.'
                           type: array
                           items:
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             properties:
-                              exact: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                              prefix: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                              regex: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                              exact: {description: 'The whole text, with this case.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                                nullable: true}
+                              prefix: {description: The beginning of the text., type: string, x-kubernetes-preserve-unknown-fields: true,
+                                nullable: true}
+                              regex: {description: An RE2 expression that must match the whole text., type: string, x-kubernetes-preserve-unknown-fields: true,
+                                nullable: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         allowMethods:
+                          description: The methods that pages may use, such as `[GET, POST]`; `"*"` allows all.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         allowHeaders:
+                          description: The request headers that pages may send, such as `[authorization]`; `"*"` allows all.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         exposeHeaders:
+                          description: The response headers that scripts may read, in addition to the basic ones.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
-                        maxAge: {description: 'A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
-                            .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
+                        maxAge: {description: 'How long a browser may cache the response to a preflight, in whole seconds,
+                            such as `1h`. Without it, the browser decides. A duration, such as 2s, 100ms or 1h30m.', type: string,
+                          pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
                           nullable: true}
-                        allowCredentials: {type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                        allowCredentials: {description: 'With `true`, pages may send cookies and other credentials.', type: boolean,
+                          x-kubernetes-preserve-unknown-fields: true, nullable: true}
                         unmatchedPreflights:
+                          description: With `IGNORE`, the proxy itself answers a preflight from an origin that is not allowed.
+                            Otherwise it forwards it to the service.
                           type: string
                           enum: [UNSPECIFIED, FORWARD, IGNORE]
                           x-kubernetes-preserve-unknown-fields: true
                       nullable: true
                     headers:
-                      description: Changes of the headers of the request and of the response.
+                      description: Changes the headers of requests and responses.
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                       properties:
                         request:
-                          description: 'Changes of headers, applied in this order: remove, set, add.'
+                          description: Changes the request before the proxy forwards it.
                           type: object
                           x-kubernetes-preserve-unknown-fields: true
                           properties:
                             set:
+                              description: Headers and their values, which replace any existing ones. A value can contain
+                                operators of the access log, such as `%REQ(x-user)%`.
                               type: object
                               x-kubernetes-preserve-unknown-fields: true
                               additionalProperties: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                               nullable: true
                             add:
+                              description: Headers and their values, which are added after any existing ones.
                               type: object
                               x-kubernetes-preserve-unknown-fields: true
                               additionalProperties: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                               nullable: true
                             remove:
+                              description: The names of the headers to remove.
                               type: array
                               items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                               x-kubernetes-preserve-unknown-fields: true
                               nullable: true
                           nullable: true
                         response:
-                          description: 'Changes of headers, applied in this order: remove, set, add.'
+                          description: Changes the response before the client gets it.
                           type: object
                           x-kubernetes-preserve-unknown-fields: true
                           properties:
                             set:
+                              description: Headers and their values, which replace any existing ones. A value can contain
+                                operators of the access log, such as `%REQ(x-user)%`.
                               type: object
                               x-kubernetes-preserve-unknown-fields: true
                               additionalProperties: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                               nullable: true
                             add:
+                              description: Headers and their values, which are added after any existing ones.
                               type: object
                               x-kubernetes-preserve-unknown-fields: true
                               additionalProperties: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                               nullable: true
                             remove:
+                              description: The names of the headers to remove.
                               type: array
                               items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                               x-kubernetes-preserve-unknown-fields: true
                               nullable: true
                           nullable: true
                       nullable: true
-                    mirror_percent: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295,
+                    appendHeaders: {description: No effect. It concerns only Istio's own components or Kubernetes., x-kubernetes-preserve-unknown-fields: true,
                       nullable: true}
-                    appendHeaders: {x-kubernetes-preserve-unknown-fields: true, nullable: true, description: This field has
-                        no effect in a mesh.}
-                    appendRequestHeaders: {x-kubernetes-preserve-unknown-fields: true, nullable: true, description: This field
-                        has no effect in a mesh.}
-                    appendResponseHeaders: {x-kubernetes-preserve-unknown-fields: true, nullable: true, description: This
-                        field has no effect in a mesh.}
-                    removeResponseHeaders: {x-kubernetes-preserve-unknown-fields: true, nullable: true, description: This
-                        field has no effect in a mesh.}
-                    websocketUpgrade: {x-kubernetes-preserve-unknown-fields: true, nullable: true, description: This field
-                        has no effect in a mesh.}
+                    appendRequestHeaders: {description: No effect. It concerns only Istio's own components or Kubernetes.,
+                      x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                    appendResponseHeaders: {description: No effect. It concerns only Istio's own components or Kubernetes.,
+                      x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                    removeResponseHeaders: {description: No effect. It concerns only Istio's own components or Kubernetes.,
+                      x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                    websocketUpgrade: {description: No effect. It concerns only Istio's own components or Kubernetes., x-kubernetes-preserve-unknown-fields: true,
+                      nullable: true}
+                    mirror_percent: {description: 'The old form of `mirrorPercentage`, as a whole number.', type: integer,
+                      x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295, nullable: true}
                 x-kubernetes-preserve-unknown-fields: true
                 nullable: true
               tls:
-                description: A route for TLS connections. The first route that matches applies.
+                description: The rules for TLS connections that the proxy forwards without decrypting them. The first one
+                  that matches applies.
                 type: array
                 items:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
                     match:
-                      description: 'A condition on TLS connections that the proxy does not terminate: the SNI.'
+                      description: The rule applies if any of these conditions matches.
                       type: array
                       items:
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
                         properties:
                           sniHosts:
+                            description: The server names (SNI) to match, such as `api.example.com` or `*.example.com`. They
+                              must be among the VirtualService's `hosts`.
                             type: array
                             items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                             x-kubernetes-preserve-unknown-fields: true
                           destinationSubnets:
+                            description: At a sidecar, matches the address that the client called, as in `10.1.0.0/16`.
                             type: array
                             items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                             x-kubernetes-preserve-unknown-fields: true
                             nullable: true
-                          port: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295,
-                            nullable: true}
+                          port: {description: 'Restricts the rule to connections to this port of the service or gateway. With
+                              0, it applies to all ports.', type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0,
+                            maximum: 4294967295, nullable: true}
                           sourceLabels:
+                            description: Restricts the rule to the sidecars of calling workloads that have all these labels.
+                              Gateways ignore it.
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             additionalProperties: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                             nullable: true
                           gateways:
+                            description: Restricts the rule to these of the VirtualService's `gateways`, where `mesh` means
+                              the sidecars.
                             type: array
                             items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                             x-kubernetes-preserve-unknown-fields: true
                             nullable: true
-                          sourceNamespace: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                          sourceNamespace: {description: Restricts the rule to the sidecars of calling workloads in this namespace.
+                              Gateways ignore it., type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                         required: [sniHosts]
                       x-kubernetes-preserve-unknown-fields: true
                     route:
-                      description: One destination of a TCP or TLS route.
+                      description: The services that get the connections, with their shares.
                       type: array
                       items:
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
                         properties:
                           destination:
-                            description: A service, optionally one of its subsets and one of its ports.
+                            description: The service that gets the connections.
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             properties:
-                              host: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                              subset: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                              host: {description: 'The name of a service, or a host of a ServiceEntry. A short name such as
+                                  `reviews` means a service of this resource''s namespace.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                              subset: {description: 'A subset that the host''s DestinationRule defines, such as `v2`. Without
+                                  it, all endpoints get traffic.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                                nullable: true}
                               port:
-                                description: '`port: {number: N}`.'
+                                description: 'The service''s port, as in `{number: 9080}`. The default is its only port, or
+                                  else the port that the client called.'
                                 type: object
                                 x-kubernetes-preserve-unknown-fields: true
                                 properties:
-                                  number: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295,
-                                    nullable: true}
+                                  number: {description: 'The service''s port, not that of its workloads.', type: integer,
+                                    x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295, nullable: true}
                                 nullable: true
                             required: [host]
-                          weight: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648, maximum: 2147483647,
+                          weight: {description: 'This destination''s share of the connections, relative to the sum of all
+                              weights. A single destination needs no weight, but among several, one with 0 gets no connections.',
+                            type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648, maximum: 2147483647,
                             nullable: true}
                         required: [destination]
                       x-kubernetes-preserve-unknown-fields: true
@@ -598,66 +718,79 @@ spec:
                 x-kubernetes-preserve-unknown-fields: true
                 nullable: true
               tcp:
-                description: A route for TCP connections. The first route that matches applies. A route without `match` matches
-                  all connections.
+                description: The rules for other TCP connections. The first one that matches applies.
                 type: array
                 items:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
                     match:
-                      description: A condition on TCP connections.
+                      description: The rule applies if any of these conditions matches. Without conditions, it applies to
+                        all connections.
                       type: array
                       items:
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
                         properties:
                           destinationSubnets:
+                            description: At a sidecar, matches the address that the client called, as in `10.1.0.0/16`.
                             type: array
                             items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                             x-kubernetes-preserve-unknown-fields: true
                             nullable: true
-                          port: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295,
-                            nullable: true}
-                          sourceSubnet: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true, description: This
-                              field has no effect in a mesh.}
+                          port: {description: 'Restricts the rule to connections to this port of the service or gateway. With
+                              0, it applies to all ports.', type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0,
+                            maximum: 4294967295, nullable: true}
+                          sourceSubnet: {description: No effect. It concerns only Istio's own components or Kubernetes., type: string,
+                            x-kubernetes-preserve-unknown-fields: true, nullable: true}
                           sourceLabels:
+                            description: Restricts the rule to the sidecars of calling workloads that have all these labels.
+                              Gateways ignore it.
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             additionalProperties: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                             nullable: true
                           gateways:
+                            description: Restricts the rule to these of the VirtualService's `gateways`, where `mesh` means
+                              the sidecars.
                             type: array
                             items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                             x-kubernetes-preserve-unknown-fields: true
                             nullable: true
-                          sourceNamespace: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                          sourceNamespace: {description: Restricts the rule to the sidecars of calling workloads in this namespace.
+                              Gateways ignore it., type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                       x-kubernetes-preserve-unknown-fields: true
                       nullable: true
                     route:
-                      description: One destination of a TCP or TLS route.
+                      description: The services that get the connections, with their shares.
                       type: array
                       items:
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
                         properties:
                           destination:
-                            description: A service, optionally one of its subsets and one of its ports.
+                            description: The service that gets the connections.
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             properties:
-                              host: {type: string, x-kubernetes-preserve-unknown-fields: true}
-                              subset: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                              host: {description: 'The name of a service, or a host of a ServiceEntry. A short name such as
+                                  `reviews` means a service of this resource''s namespace.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                              subset: {description: 'A subset that the host''s DestinationRule defines, such as `v2`. Without
+                                  it, all endpoints get traffic.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                                nullable: true}
                               port:
-                                description: '`port: {number: N}`.'
+                                description: 'The service''s port, as in `{number: 9080}`. The default is its only port, or
+                                  else the port that the client called.'
                                 type: object
                                 x-kubernetes-preserve-unknown-fields: true
                                 properties:
-                                  number: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295,
-                                    nullable: true}
+                                  number: {description: 'The service''s port, not that of its workloads.', type: integer,
+                                    x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295, nullable: true}
                                 nullable: true
                             required: [host]
-                          weight: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648, maximum: 2147483647,
+                          weight: {description: 'This destination''s share of the connections, relative to the sum of all
+                              weights. A single destination needs no weight, but among several, one with 0 gets no connections.',
+                            type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648, maximum: 2147483647,
                             nullable: true}
                         required: [destination]
                       x-kubernetes-preserve-unknown-fields: true
@@ -665,6 +798,8 @@ spec:
                 x-kubernetes-preserve-unknown-fields: true
                 nullable: true
               exportTo:
+                description: 'The namespaces whose proxies use these routes: names, `.` for this one, or `*` for all. The
+                  default is MeshConfig''s `defaultVirtualServiceExportTo`, which is all.'
                 type: array
                 items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                 x-kubernetes-preserve-unknown-fields: true

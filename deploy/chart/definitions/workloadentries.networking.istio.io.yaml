@@ -22,26 +22,37 @@ spec:
         x-kubernetes-preserve-unknown-fields: true
         properties:
           spec:
-            description: An endpoint. `ports` maps port names to numbers; a `weight` of 0 means 1.
+            description: Adds one server, such as a virtual machine, to the services that select its labels. The endpoints
+              of a ServiceEntry and the template of a WorkloadGroup have the same fields.
             type: object
             x-kubernetes-preserve-unknown-fields: true
             properties:
-              address: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+              address: {description: 'The server''s IP address, or its DNS name if the ServiceEntry resolves names.', type: string,
+                x-kubernetes-preserve-unknown-fields: true, nullable: true}
               ports:
+                description: 'The server''s port for each port name of the service, as in `{http: 8080}`. The default is the
+                  service''s `targetPort`.'
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
                 additionalProperties: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295,
                   nullable: true}
                 nullable: true
               labels:
+                description: 'The labels by which services and subsets select the server, such as `{app: reviews, version:
+                  v1}`.'
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
                 additionalProperties: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                 nullable: true
-              network: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-              locality: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-              weight: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295, nullable: true}
-              serviceAccount: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+              network: {description: The server's network in a mesh with several. Callers in other networks reach it through
+                  that network's gateway., type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+              locality: {description: 'Where the server runs, as `region/zone/subzone`, such as `europe/a`.', type: string,
+                x-kubernetes-preserve-unknown-fields: true, nullable: true}
+              weight: {description: 'The server''s share of the traffic, relative to the other endpoints. 0 means 1.', type: integer,
+                x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295, nullable: true}
+              serviceAccount: {description: 'The service account of the server''s sidecar, in this namespace. Callers then
+                  use mutual TLS, so leave it out for a server without a sidecar.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                nullable: true}
           status: {type: object, x-kubernetes-preserve-unknown-fields: true}
     subresources: &id002
       status: {}

@@ -22,112 +22,136 @@ spec:
         x-kubernetes-preserve-unknown-fields: true
         properties:
           spec:
-            description: '`template` is a WorkloadEntry without an address.'
+            description: Gives labels, a service account and a health check to the sidecars that start with `--group NAME`.
             type: object
             x-kubernetes-preserve-unknown-fields: true
             properties:
               template:
-                description: An endpoint. `ports` maps port names to numbers; a `weight` of 0 means 1.
+                description: The ports, network, locality and weight of each workload, without an address. If it has a `serviceAccount`,
+                  only sidecars with that account can join.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
                 properties:
-                  address: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                  address: {description: 'The server''s IP address, or its DNS name if the ServiceEntry resolves names.',
+                    type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                   ports:
+                    description: 'The server''s port for each port name of the service, as in `{http: 8080}`. The default
+                      is the service''s `targetPort`.'
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                     additionalProperties: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295,
                       nullable: true}
                     nullable: true
                   labels:
+                    description: 'The labels by which services and subsets select the server, such as `{app: reviews, version:
+                      v1}`.'
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                     additionalProperties: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                     nullable: true
-                  network: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                  locality: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                  weight: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295, nullable: true}
-                  serviceAccount: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                  network: {description: The server's network in a mesh with several. Callers in other networks reach it through
+                      that network's gateway., type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                  locality: {description: 'Where the server runs, as `region/zone/subzone`, such as `europe/a`.', type: string,
+                    x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                  weight: {description: 'The server''s share of the traffic, relative to the other endpoints. 0 means 1.',
+                    type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295, nullable: true}
+                  serviceAccount: {description: 'The service account of the server''s sidecar, in this namespace. Callers
+                      then use mutual TLS, so leave it out for a server without a sidecar.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                    nullable: true}
               metadata:
-                description: '`WorkloadGroup.ObjectMeta`: the metadata of the entries.'
+                description: The labels and annotations that each workload of a group gets.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
                 properties:
                   labels:
+                    description: 'Labels for services and policies to select, such as `{app: reviews}`. A sidecar''s own `--label`
+                      takes precedence.'
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                     additionalProperties: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                     nullable: true
                   annotations:
+                    description: Annotations for the WorkloadEntry of each sidecar in the group.
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                     additionalProperties: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                     nullable: true
                 nullable: true
               probe:
-                description: 'Exactly one of the last four fields. The defaults, also for 0, are: every 10 s, a timeout of
-                  1 s, 1 success, 3 failures.'
+                description: The health check that each sidecar runs on its application. The default is MeshConfig's `defaultConfig.readinessProbe`.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
                 properties:
-                  initialDelaySeconds: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 2147483647,
-                    nullable: true}
-                  timeoutSeconds: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 2147483647,
-                    nullable: true}
-                  periodSeconds: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 2147483647,
-                    nullable: true}
-                  successThreshold: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 2147483647,
-                    nullable: true}
-                  failureThreshold: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 2147483647,
-                    nullable: true}
+                  initialDelaySeconds: {description: The seconds to wait before the first probe., type: integer, x-kubernetes-preserve-unknown-fields: true,
+                    minimum: 0, maximum: 2147483647, nullable: true}
+                  timeoutSeconds: {description: The seconds after which a probe counts as failed. 0 means 1., type: integer,
+                    x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 2147483647, nullable: true}
+                  periodSeconds: {description: The seconds between two probes. 0 means 10., type: integer, x-kubernetes-preserve-unknown-fields: true,
+                    minimum: 0, maximum: 2147483647, nullable: true}
+                  successThreshold: {description: The number of consecutive successes that make the workload healthy. 0 means
+                      1., type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 2147483647, nullable: true}
+                  failureThreshold: {description: The number of consecutive failures that make the workload unhealthy. 0 means
+                      3., type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 2147483647, nullable: true}
                   httpGet:
-                    description: An HTTP probe. It succeeds with a status below 400; an empty `scheme` means HTTP.
+                    description: Probes with an HTTP GET request, which succeeds with a status below 400.
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                     properties:
-                      port: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295}
-                      path: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                      host: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                      scheme: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                      port: {description: The application's port to call., type: integer, x-kubernetes-preserve-unknown-fields: true,
+                        minimum: 0, maximum: 4294967295}
+                      path: {description: 'The path to request, such as `/health`. The default is `/`.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                        nullable: true}
+                      host: {description: The address to connect to. The default is that of the application., type: string,
+                        x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                      scheme: {description: '`HTTP` (the default) or `HTTPS`.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                        nullable: true}
                       httpHeaders:
-                        description: A header of a probe.
+                        description: Headers to send with the request.
                         type: array
                         items:
                           type: object
                           x-kubernetes-preserve-unknown-fields: true
                           properties:
-                            name: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                            value: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                            name: {description: The header's name., type: string, x-kubernetes-preserve-unknown-fields: true,
+                              nullable: true}
+                            value: {description: The header's value., type: string, x-kubernetes-preserve-unknown-fields: true,
+                              nullable: true}
                         x-kubernetes-preserve-unknown-fields: true
                         nullable: true
                     required: [port]
                     nullable: true
                   tcpSocket:
-                    description: A TCP probe. It succeeds if the port accepts a connection; an empty `host` means localhost.
+                    description: Probes whether a port accepts TCP connections.
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                     properties:
-                      port: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295}
-                      host: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                      port: {description: The application's port to connect to., type: integer, x-kubernetes-preserve-unknown-fields: true,
+                        minimum: 0, maximum: 4294967295}
+                      host: {description: The address to connect to. The default is that of the application., type: string,
+                        x-kubernetes-preserve-unknown-fields: true, nullable: true}
                     required: [port]
                     nullable: true
                   exec:
-                    description: A command as probe. It succeeds with the exit code 0.
+                    description: Probes with a command, which succeeds with exit code 0. The sidecar needs `--exec-probes`.
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                     properties:
                       command:
+                        description: The program and its arguments, such as `[pg_isready, -q]`. It runs without a shell.
                         type: array
                         items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                         x-kubernetes-preserve-unknown-fields: true
                     required: [command]
                     nullable: true
                   grpc:
-                    description: A probe with the gRPC health service.
+                    description: Probes with gRPC's standard health service.
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                     properties:
-                      port: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295, nullable: true}
-                      service: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                      port: {description: The port to call. 0 means that of the sidecar's `--upstream`., type: integer, x-kubernetes-preserve-unknown-fields: true,
+                        minimum: 0, maximum: 4294967295, nullable: true}
+                      service: {description: 'The service name to ask about. Without it, the probe asks about the whole server.',
+                        type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                     nullable: true
                 nullable: true
             required: [template]

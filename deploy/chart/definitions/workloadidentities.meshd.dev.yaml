@@ -21,66 +21,72 @@ spec:
         x-kubernetes-preserve-unknown-fields: true
         properties:
           spec:
-            description: 'Gives processes the identity of a service account of this namespace. They get it from the node agent
-              of their machine. `nodes` are the machines, by the names with which their node agents have joined: `web-1`,
-              `web-*`, `*.example.com`, or `*` for all machines. A process that matches several of these resources gets several
-              identities; `hint` helps it to distinguish them. The certificate contains the `dnsNames` beside the SPIFFE ID,
-              for clients that identify servers by hostname.'
+            description: Gives processes without a sidecar a SPIFFE certificate, which they get from their machine's node
+              agent.
             type: object
             x-kubernetes-preserve-unknown-fields: true
             properties:
-              serviceAccount: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+              serviceAccount: {description: The service account of this namespace whose identity they get. You must set it.,
+                type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
               nodes:
+                description: 'The machines, by the names with which their node agents have joined: `web-1`, `web-*`, `*.example.com`,
+                  or `*` for all. You must name one.'
                 type: array
                 items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                 x-kubernetes-preserve-unknown-fields: true
                 nullable: true
               selectors:
-                description: 'Conditions on a process. All given fields must match; a field matches if one of its values does.
-                  `users`, `uids`: the user of the process. `groups`, `gids`: its group, or one of its supplementary groups.
-                  `paths`: the program file, after resolving links. `sha256`: the hash of this file, as `sha256sum` prints
-                  it. `systemdUnits`: the systemd unit of the process, such as `payments.service`.'
+                description: Conditions on a process. All fields that you set must match, each with one of its values.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
                 properties:
                   users:
+                    description: Names of the process's user.
                     type: array
                     items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                     x-kubernetes-preserve-unknown-fields: true
                     nullable: true
                   uids:
+                    description: Numbers of the process's user.
                     type: array
                     items: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295}
                     x-kubernetes-preserve-unknown-fields: true
                     nullable: true
                   groups:
+                    description: Names of its group, or of one of its supplementary groups.
                     type: array
                     items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                     x-kubernetes-preserve-unknown-fields: true
                     nullable: true
                   gids:
+                    description: Numbers of these groups.
                     type: array
                     items: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295}
                     x-kubernetes-preserve-unknown-fields: true
                     nullable: true
                   paths:
+                    description: Paths of the program file, after resolving links.
                     type: array
                     items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                     x-kubernetes-preserve-unknown-fields: true
                     nullable: true
                   sha256:
+                    description: Hashes of this file, as `sha256sum` prints them.
                     type: array
                     items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                     x-kubernetes-preserve-unknown-fields: true
                     nullable: true
                   systemdUnits:
+                    description: The process's systemd unit, such as `payments.service`.
                     type: array
                     items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                     x-kubernetes-preserve-unknown-fields: true
                     nullable: true
                 nullable: true
-              hint: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+              hint: {description: A text by which a process with several identities can tell them apart., type: string, x-kubernetes-preserve-unknown-fields: true,
+                nullable: true}
               dnsNames:
+                description: Further names in the certificate, for clients that identify servers by hostname.
                 type: array
                 items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                 x-kubernetes-preserve-unknown-fields: true

@@ -54,8 +54,6 @@ def describe_field(cls: type[Any], name: str) -> str:
     description = _own_description(cls, name)
     if not description and (inner := class_within(dict(fields(cls))[name].type)) is not None:
         description = paragraphs_of(inner)[0]
-    if name in getattr(cls, "PARTLY", ()):
-        return f"{description} meshd supports it only in part.".lstrip()
     return description
 
 

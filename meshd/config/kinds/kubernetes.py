@@ -72,6 +72,7 @@ class Service:
     """``PreferSameZone`` (or ``PreferClose``) and ``PreferSameNode`` keep calls near the caller while a ready endpoint
     is there."""
     sessionAffinity: str = ""
+    """With ``ClientIP``, each client address keeps its endpoint, unless a DestinationRule chooses an algorithm."""
 
     IRRELEVANT: ClassVar[Map[str, str]] = Map(
         {

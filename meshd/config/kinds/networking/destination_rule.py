@@ -353,6 +353,8 @@ class ClientTLSSettings:
     """Instead of files: a Secret in the proxy's namespace with ``ca.crt``, and for ``MUTUAL`` also ``tls.crt`` and
     ``tls.key``. Sidecars use it only if the DestinationRule has a ``workloadSelector``."""
     caCertCredentialName: str = ""
+    """A Secret whose ``ca.crt`` verifies the server. It takes precedence over ``caCertificates`` and
+    ``credentialName``."""
     subjectAltNames: tuple[str, ...] = ()
     """The server's certificate must have one of these names. The default is the ServiceEntry's ``subjectAltNames``, or
     else the server name or the service's host."""
