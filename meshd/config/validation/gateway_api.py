@@ -386,6 +386,9 @@ def _check_parents(parents: Sequence[ParentReference]) -> Iterator[Problem]:
             )
             message += '; write group: ""' if parent.kind == "Service" else ""
             yield not_supported(("spec", "parentRefs", index), message)
+        elif is_service_parent(parent) and parent.sectionName and parent.port is None:
+            message = "sectionName has no effect for a service, so the route applies to all its ports: set port instead"
+            yield not_supported(("spec", "parentRefs", index, "sectionName"), message)
     parts: dict[ParentReference, set[tuple[str, int]]] = {}
     for index, parent in enumerate(parents):
         part = (parent.sectionName or "", parent.port or 0)

@@ -149,6 +149,8 @@ def test_what_cannot_be_attached_to_what() -> None:
     assert problem.startswith("Warning spec.parentRefs[0]: a route cannot be attached to a GatewayClass")
     [problem] = gateway_api_problems("HTTPRoute", "{parentRefs: [{kind: Service, name: a}]}")
     assert problem.endswith('write group: ""')
+    [problem] = gateway_api_problems("HTTPRoute", "{parentRefs: [{group: '', kind: Service, name: a, sectionName: b}]}")
+    assert problem.endswith("set port instead")
     [problem] = gateway_api_problems(
         "ListenerSet", "{parentRef: {kind: Service, name: a}, listeners: [{name: a, port: 80, protocol: HTTP}]}"
     )
