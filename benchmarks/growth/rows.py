@@ -215,7 +215,9 @@ _NO_MESH_INPUT = "exchanges one credential or certificate with another machine o
 NOT_TIMED: Mapping[str, str] = {
     "demo": "runs a fixed example",
     "up": "grows with the processes of a Procfile, which are not services of a generated mesh",
-    **dict.fromkeys(("restart", "logs", "attach"), "needs the processes of a Procfile, and reads no configuration"),
+    **dict.fromkeys(
+        ("down", "restart", "logs", "attach"), "needs the processes of a Procfile, and reads no configuration"
+    ),
     "join": "installs systemd units",
     "intercept": "starts a sidecar that gets only one namespace",
     "agent": "needs Docker or attested workloads: see benchmarks.idle_agent",

@@ -49,6 +49,7 @@ FEATURES: Final[Mapping[str, Feature]] = {
         commands=(
             Command("demo", "cli.demo:demo", "Try a mesh with an example application", "init"),
             Command("up", "cli.up:up", "Run the processes of a Procfile in a mesh", "init"),
+            Command("down", "cli.down:down", "Stop `meshd up` and its processes", "init"),
             Command("restart", "cli.processes:restart", "Restart processes of `meshd up`", "init"),
             Command("logs", "cli.processes:logs", "Print the output of processes of `meshd up`", "init"),
             Command("attach", "cli.processes:attach", "Type into a process of `meshd up`", "init"),
@@ -58,6 +59,8 @@ FEATURES: Final[Mapping[str, Feature]] = {
             "run_settings": "membership:join_project",
             "control_access": "membership:project_access",
             "project": "analysis:with_project",
+            "processes": "cli.health:fetch_processes",
+            "process_checks": "cli.health:check_processes",
         },
     ),
     "nginx": Feature(

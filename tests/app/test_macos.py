@@ -4,6 +4,7 @@ import json
 import os
 import resource
 import shutil
+import signal
 import socket
 import struct
 import subprocess
@@ -206,3 +207,9 @@ def test_up_finds_a_port_with_lsof_and_stops_its_processes(mac):
     processes = ProcessTree([up.process.pid])
     assert (up.stop(), processes.pids()) == (0, set())
     assert "warning" not in up.text
+    assert "web is at" in mac.run("up", "--detach", "--port", "127.0.0.1:0")
+    launcher = json.loads(next(mac.home.glob("run/projects/*/project.json")).read_text())["launcher_pid"]
+    processes = ProcessTree([launcher])
+    os.kill(launcher, signal.SIGKILL)
+    mac.run("down")
+    assert processes.pids() == set()

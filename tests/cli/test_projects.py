@@ -70,6 +70,8 @@ FINDS_NO_MESH = {
     *("completion", "version", "cert show", "capture install", "capture node", "capture wait", "capture remove"),
     # The argument names the server. The roots are those of `cert verify`.
     "cert explain",
+    # It stops only the mesh of its directory.
+    "down",
     # All projects share the local CA.
     "cert local-ca",
     # The Compose file names the mesh.

@@ -16,6 +16,7 @@ from typing import TypeVar
 import attrs
 import trio
 
+from meshd.app.project import find_project
 from meshd.cli.check.machine import (
     POD_REJOIN_HINT,
     REJOIN_HINT,
@@ -45,6 +46,7 @@ from meshd.control.health.requests import check_requests
 from meshd.control.health.rows import status_rows
 from meshd.control.health.verdict import LOG_HINT
 from meshd.errors import StartError
+from meshd.features import load_parts
 from meshd.net.address import Address, is_loopback
 from meshd.protocol.messages.health import (
     CONTROL,
@@ -97,6 +99,8 @@ def check_mesh(control: str, now: float) -> Iterator[Line]:
             lines += _check_as_member(machine, now)
         lines = list(with_standalone_gateways(lines, reported.unserved_ports, machine))
         lines += _check_machine(machine, lines, reported, now)
+        if find_project(os.environ) is not None:
+            lines += (line for check in load_parts("process_checks") for line in check())
     if "KUBERNETES_SERVICE_HOST" in os.environ:
         lines = [attrs.evolve(line, hint=line.hint.replace(REJOIN_HINT, POD_REJOIN_HINT)) for line in lines]
     return iter(sort_lines(lines))

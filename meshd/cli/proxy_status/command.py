@@ -31,7 +31,7 @@ def proxy_status(
 ) -> None:
     """List the proxies and node agents of the mesh, and whether they run the current configuration.
 
-    `meshd status` is an alias.
+    `meshd status` is an alias. In a project of `meshd up`, it lists each line of the Procfile with its state.
 
     SYNCED: the proxy runs the newest configuration. STALE: it does not run it yet. NEVER: it has not applied any
     configuration. REFUSED: it could not apply it and keeps the old one; the table shows the reason. NONE: a pod

@@ -10,6 +10,9 @@ the user's. ``output.py`` merges the output of all processes, and ``lines.py`` f
 ``server.py`` serves ``meshd restart``, ``logs`` and ``attach``, with ``messages.py``. ``history.py`` keeps the earlier
 lines, and ``terminals.py`` has the input of each process.
 
+``states.py`` decides whether each line has started or failed. ``detach.py`` moves a run to the background, where
+``logfile.py`` keeps its output. ``shutdown.py`` stops it for ``meshd down``.
+
 ``project.py`` marks the project's directory, by which other commands find the mesh. ``membership.py`` gives a proxy its
 settings, whether the launcher or the user has started it. ``checkouts.py`` finds the ports of other checkouts.
 ``analysis.py`` tells ``meshd analyze`` about the Procfile.

@@ -1,4 +1,4 @@
-"""The launcher's requests to the proxies and the console of its mesh."""
+"""The launcher's requests to the proxies, the console and the applications of its mesh."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.control.discovery import LocalDescriptor, console_secret
-from meshd.errors import ConfigError, ConnectionLost, StartError
+from meshd.errors import ConfigError, ConnectionLost, MeshdError, StartError
 from meshd.net.access import OWNER_HEADER
 from meshd.net.address import Address
 from meshd.net.http.client import HttpClient, connect_plain
@@ -33,7 +33,7 @@ class MeshClient:
             return True
         return any(cluster["name"] in names and not cluster["hosts"] for cluster in page["clusters"])
 
-    async def check_configuration(self, control: LocalDescriptor) -> None:
+    async def check_configuration(self, control: LocalDescriptor, consequence: str = "the command was not run") -> None:
         """Refuse a configuration with errors, because tests could pass without one of its policies.
 
         Raises:
@@ -47,9 +47,16 @@ class MeshClient:
             raise StartError(f"the control plane does not respond: {error}", exit_code=1) from error
         places = [each.get("reference") or each["origin"] for each in findings if each["level"] == "Error"]
         if places:
-            raise ConfigError(
-                f"the command was not run, because the configuration has errors: correct {first_names(places)}"
-            )
+            raise ConfigError(f"{consequence}, because the configuration has errors: correct {first_names(places)}")
+
+    async def responds(self, address: Address) -> bool:
+        """Whether a server answers an HTTP request, with any status."""
+        head = RequestHead(b"OPTIONS", b"/meshd-probe", b"localhost", Headers.of(()))
+        try:
+            await self._client.send(address, head, max_body=MAX_PAGE_SIZE)
+        except MeshdError:
+            return False
+        return True
 
     async def _fetch(self, address: Address, target: bytes, owner_secret: str) -> Any:
         headers = Headers.of(((OWNER_HEADER.encode(), owner_secret.encode()),))

@@ -7,6 +7,7 @@ import os
 import shutil
 import sys
 import tempfile
+import time
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
@@ -24,20 +25,24 @@ from meshd.children import shell_exit_code
 from meshd.control import discovery
 from meshd.disk.locks import open_locked
 from meshd.errors import WRONG_USAGE, StartError
-from meshd.features.up import checkouts, files, plan
+from meshd.features.up import checkouts, files, plan, shutdown
 from meshd.features.up.client import MeshClient
+from meshd.features.up.detach import Detachment, close_inherited, fork_launcher
 from meshd.features.up.lines import variable_notes
+from meshd.features.up.logfile import LogFile, log_path, remove_logs
 from meshd.features.up.membership import expected_variables
+from meshd.features.up.messages import REPLY_TIMEOUT, Request
 from meshd.features.up.output import Output
 from meshd.features.up.plan import Command, Layout, UpSettings
 from meshd.features.up.processes import Starter
 from meshd.features.up.procfile import Entry
-from meshd.features.up.project import Project, fetch_project, mark_project, read_project, write_project
-from meshd.features.up.runner.children import Children
+from meshd.features.up.project import Project, ask_launcher, fetch_project, mark_project, read_project, write_project
+from meshd.features.up.runner.children import MAX_STOP_TIME, Children
 from meshd.features.up.runner.ports import PortReservations
-from meshd.features.up.runner.session import Session, advertise, run_launcher
+from meshd.features.up.runner.session import POLL_INTERVAL, Session, advertise, run_launcher
 from meshd.features.up.server import Server
 from meshd.features.up.supervisor import Supervisor
+from meshd.features.up.terminals import STDIN
 from meshd.internals.switch import without_settings
 from meshd.net import open_files
 from meshd.net.owners import run_job
@@ -57,6 +62,25 @@ def run(settings: UpSettings) -> int:
     lock = open_locked(Path.cwd())
     if lock is None or (settings.command and _is_inside_running_project(settings)):
         _join_running_mesh(settings)
+    return _run_locked(settings, lock, None)
+
+
+def run_detached(settings: UpSettings, timeout: float) -> int:
+    """As ``run``, in a child process. This process exits when the applications have started, also those of an earlier run."""
+    # Another launcher may be starting or stopping.
+    for _ in range(round(MAX_STOP_TIME / POLL_INTERVAL)):
+        if (lock := open_locked(Path.cwd())) is not None:
+            return _run_locked(settings, lock, fork_launcher(timeout))
+        if _wait_running_mesh(settings, timeout):
+            return 0
+        time.sleep(POLL_INTERVAL)  # noqa: TID251 - there is no event loop before the fork
+    problem = f"`meshd up` already runs in {Path.cwd()}, but cannot be reached"
+    raise StartError(f"{problem}: run this command as the same user, with the same XDG_RUNTIME_DIR", exit_code=1)
+
+
+def _run_locked(settings: UpSettings, lock: int, detachment: Detachment | None) -> int:
+    link = link_of(Path(), os.environ)
+    shutdown.remove_leftovers(link)
     entries = files.read_procfile(settings.procfile or files.find_procfile())
     started = plan.select_entries(entries, settings.excluded)
     plan.check_open_files(len(entries), len(started), open_files.highest_limit())
@@ -76,14 +100,41 @@ def run(settings: UpSettings) -> int:
         console = reservations.take_address(plan.CONSOLE_ADDRESS)
         ports = {service: reservations.take_port(port) for service, port in wanted.items()}
         limits = {limit.name: limit.value for limit in settings.limits}
-        project = attrs.evolve(project, ports=ports, gateway_port=gateway.port, limits=limits)
+        project = attrs.evolve(
+            project, ports=ports, gateway_port=gateway.port, limits=limits, flags=_flags_of(settings)
+        )
         contested = _find_contested(started, project)
         notes = (*_file_notes(project, settings.command), *variable_notes(environ, wanted, ports))
-        runtime = stack.enter_context(_runtime_directory())
+        runtime = stack.enter_context(_runtime_directory(link))
         write_project(runtime, project)
         excluded = tuple(entry for entry in entries if entry not in started)
         layout = Layout(started, excluded, runtime, gateway, console, notes, contested)
-        return run_launcher(partial(_main, layout, project, settings))
+        remove_logs(Path(), os.environ)
+        return run_launcher(partial(_main, layout, project, settings, detachment))
+
+
+def _flags_of(settings: UpSettings) -> str:
+    return repr(attrs.evolve(settings, verbose=False, colour=False))
+
+
+def _wait_running_mesh(settings: UpSettings, timeout: float) -> bool:
+    """Wait for the processes of another launcher. Returns False if it cannot be asked now. Raises StartError."""
+    link = link_of(Path(), os.environ)
+    problem = f"`meshd up` already runs in {Path.cwd()}"
+    try:
+        # A suspended launcher would accept the second request, and never reply.
+        ask_launcher(link, Request("states", []), REPLY_TIMEOUT)
+        if settings.changes_mesh and read_project(link).flags != _flags_of(settings):
+            raise StartError(f"{problem}, with other flags: run `meshd down`, and then this command again")
+        reply = ask_launcher(link, Request("wait", [], timeout=timeout), None)
+    except TimeoutError as error:
+        raise StartError(f"{problem}, but does not respond: run `meshd down`", exit_code=1) from error
+    except (OSError, ValueError):
+        return False
+    if reply.code:
+        raise StartError(reply.note, exit_code=reply.code)
+    sys.stdout.write(f"{problem}\n{reply.output}")
+    return True
 
 
 def _report(text: str) -> None:
@@ -148,7 +199,7 @@ def _join_running_mesh(settings: UpSettings) -> NoReturn:
         raise StartError(f"`meshd up` already runs in {Path.cwd()}, and is starting or stopping: try again in a moment")
     project = read_project(place.runtime)
     problem = f"`meshd up` already runs in {project.directory}"
-    hint = f"stop it with Ctrl-C or `kill {project.launcher_pid}`"
+    hint = "stop it with `meshd down`"
     if not settings.command:
         raise StartError(f"{problem}: {hint}, or use a second checkout")
     if settings.changes_mesh:
@@ -172,35 +223,38 @@ async def _check_configuration(control: discovery.LocalDescriptor) -> int:
 
 
 @contextlib.contextmanager
-def _runtime_directory() -> Iterator[Path]:
+def _runtime_directory(link: Path) -> Iterator[Path]:
     """A new directory for the keys and the state of the mesh. Each run begins without the previous one's state."""
-    link = link_of(Path(), os.environ)
-    if link.is_symlink() and discovery.find(link) is None:
-        # The previous launcher was killed.
-        shutil.rmtree(link.readlink(), ignore_errors=True)
     directory = tempfile.TemporaryDirectory(prefix=RUNTIME_PREFIX, ignore_cleanup_errors=True)
-    with directory as name, advertise(link, Path(name)):
-        yield Path(name)
+    with directory as name:
+        shutdown.record_processes(Path(name, shutdown.LAUNCHER_RECORD), (os.getpid(),))
+        with advertise(link, Path(name)):
+            yield Path(name)
 
 
 def _environment(runtime: Path) -> Mapping[str, str]:
     return without_settings(os.environ) | {RUNTIME_VARIABLE: str(runtime)}
 
 
-async def _main(layout: Layout, project: Project, settings: UpSettings) -> int:
+async def _main(layout: Layout, project: Project, settings: UpSettings, detachment: Detachment | None) -> int:
+    has_terminal, log = os.isatty(STDIN), None
+    if detachment is not None:
+        close_inherited()
+        log = LogFile.create(log_path(Path(), os.environ))
     # With a command, standard output belongs to it.
     stream = sys.stderr if settings.command else sys.stdout
-    output = Output(stream, [entry.name for entry in layout.entries], colour=settings.colour)
+    output = Output(stream, [entry.name for entry in layout.entries], colour=settings.colour, log=log)
     session = Session(Children(_environment(layout.runtime)), output.report)
     with contextlib.ExitStack() as resources:
         # The readers of the output outlive the work, because processes also write while they stop.
         async with open_dependencies() as deps, trio.open_nursery() as output_nursery:
-            starter = Starter(session.children, output, output_nursery, resources, settings.verbose)
-            procfile = settings.procfile or files.find_procfile()
-            supervisor = Supervisor(layout, settings.command, session, starter, MeshClient(deps), procfile, project)
+            starter = Starter(session.children, output, output_nursery, resources, settings.verbose, has_terminal)
+            procfile, client = settings.procfile or files.find_procfile(), MeshClient(deps)
+            supervisor = Supervisor(layout, settings.command, session, starter, client, procfile, project, bool(log))
             output_nursery.start_soon(run_job, Server(supervisor).run)
-            code = await session.run(supervisor.run)
+            code = await session.run(partial(detachment.run, supervisor, log) if detachment and log else supervisor.run)
             output_nursery.cancel_scope.cancel()
-    if settings.command and session.stop_signal:
+    is_interrupted = settings.command or (detachment and not detachment.is_complete)
+    if is_interrupted and session.stop_signal:
         return shell_exit_code(-session.stop_signal)
     return code

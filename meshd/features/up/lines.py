@@ -60,7 +60,7 @@ def is_notable(record: Mapping[str, Any]) -> bool:
 def format_record(record: Mapping[str, Any]) -> str:
     """A line of meshd's JSON log as text."""
     text = str(record["message"])
-    if text == NO_PORT:
+    if lacks_port(record):
         # That is no fault in a Procfile, which also has workers.
         return "it listens at no port for requests"
     # A finding already names its level.
@@ -107,6 +107,16 @@ def own_address(record: Mapping[str, Any]) -> OwnAddress | None:
     return OwnAddress(address, record[EXPOSED_FIELD], protocol, record.get(OTHER_PORTS_FIELD, ""))
 
 
+def lacks_port(record: Mapping[str, Any]) -> bool:
+    """Whether a line of a sidecar's JSON log says that the application has had no port for some time."""
+    return bool(record["message"] == NO_PORT)
+
+
+def url_of(service: str, own: OwnAddress, gateway_port: int) -> str:
+    """The address of a process at the gateway; "" if a browser cannot open it."""
+    return "" if own.protocol in _WITHOUT_URL else f"http://{host_of(service)}:{gateway_port}/"
+
+
 def address_line(service: str, own: OwnAddress, gateway_port: int) -> str:
     """The announcement of a process that listens."""
     port = own.address.port
@@ -115,4 +125,4 @@ def address_line(service: str, own: OwnAddress, gateway_port: int) -> str:
         place = f"port {port}, open to the network" if own.is_exposed else str(own.address)
         return f"{service} listens at {place} ({_WITHOUT_URL[own.protocol]}; this address bypasses the mesh){others}"
     direct = f"port {port} is open to the network, and" if own.is_exposed else f"address {own.address}"
-    return f"{service} is at http://{host_of(service)}:{gateway_port}/ (its own {direct} bypasses the mesh){others}"
+    return f"{service} is at {url_of(service, own, gateway_port)} (its own {direct} bypasses the mesh){others}"

@@ -1,4 +1,4 @@
-"""The messages between ``meshd up`` and the commands ``restart``, ``logs`` and ``attach``. Pure.
+"""The messages between ``meshd up`` and the other commands, such as ``restart`` and ``logs``. Pure.
 
 Each message is one line of JSON. A command sends a ``Request``, and then gets ``Reply`` messages. The last one has an
 exit code. Only ``attach`` also sends ``Input``.
@@ -9,17 +9,22 @@ from __future__ import annotations
 import json
 from typing import Final, Literal, NamedTuple
 
+from meshd.units import SECONDS
+
 SOCKET: Final = "launcher.sock"
 """The name of the launcher's socket in the runtime directory of its mesh."""
 BYTES_ENCODING: Final = "latin-1"
 """The text for the bytes of a terminal, which can end inside a character."""
+REPLY_TIMEOUT: Final = 5 * SECONDS
+"""For the requests that the launcher answers at once. It may be suspended."""
 
 
 class Request(NamedTuple):
     """What a command asks for."""
 
-    action: Literal["restart", "logs", "attach", "pipes"]
-    """``pipes`` gets ``Project.piped`` as JSON."""
+    action: Literal["restart", "logs", "attach", "pipes", "states", "wait", "down"]
+    """``pipes`` gets ``Project.piped`` as JSON, and ``states`` a list of ``ProcessState``. ``wait`` is for a second
+    ``meshd up --detach``."""
     names: list[str]
     follow: bool = False
     tail: int | None = None
@@ -28,6 +33,8 @@ class Request(NamedTuple):
     """For ``logs``: only the processes' own lines, without their names."""
     is_whole: bool = False
     """For ``logs``: whether a line waits for its end."""
+    timeout: float = 0.0
+    """For ``wait``."""
 
 
 class Input(NamedTuple):

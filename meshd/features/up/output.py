@@ -17,6 +17,7 @@ import trio
 from meshd import streams
 from meshd.features.up.history import History, Line
 from meshd.features.up.lines import RESET, clean_line, is_progress
+from meshd.features.up.logfile import LogFile
 from meshd.text import format_count
 from meshd.units import KIB, MIB, SECONDS
 
@@ -91,8 +92,10 @@ class _Follower(NamedTuple):
 class Output:
     """The stream for the user, and its copies for ``meshd logs``."""
 
-    def __init__(self, stream: TextIO, names: Sequence[str], *, colour: bool) -> None:
-        self._stream = stream
+    def __init__(self, stream: TextIO, names: Sequence[str], *, colour: bool, log: LogFile | None = None) -> None:
+        """With a log, the stream gets only meshd's own lines."""
+        self._stream: TextIO | None = stream
+        self._log = log
         self._style = Style(colour)
         self._blank_lines: Counter[str] = Counter()
         self._codes = {name: COLOURS[index % len(COLOURS)] for index, name in enumerate(names)}
@@ -136,6 +139,10 @@ class Output:
         texts = ((name, clean_line(self._unfinished[name], colour=True)) for name in names)
         return [Line(self.history.next_number, name, name, text) for name, text in texts if text]
 
+    def leave_stream(self) -> None:
+        """Write no more lines to the stream."""
+        self._stream = None
+
     @contextlib.contextmanager
     def follow(self, subjects: Collection[str], style: Style) -> Iterator[Backlog]:
         """Within the block, the backlog gets the new lines of these subjects, or else of all."""
@@ -153,6 +160,8 @@ class Output:
     def _keep(self, subject: str, author: str, text: str) -> None:
         """Handle a whole line."""
         self.history.add(subject, author, text)
+        if self._log is not None:
+            self._log.write(self._format(author, text, Style()))
         self._send(subject, author, text, is_whole=True)
 
     def _send(self, subject: str, author: str, text: str, *, is_whole: bool) -> None:
@@ -164,6 +173,8 @@ class Output:
     def _show(self, subject: str, author: str, text: str) -> None:
         """Handle a line, or a part of one."""
         self._send(subject, author, text, is_whole=False)
+        if self._stream is None or (self._log is not None and author == subject):
+            return
         if streams.is_full(self._stream):
             # To wait would stop the event loop, and then the processes.
             self._dropped_lines += 1
@@ -174,6 +185,7 @@ class Output:
         self._print(author, text)
 
     def _print(self, author: str, text: str) -> None:
+        assert self._stream is not None
         self._stream.write(self._format(author, text, self._style))
         self._stream.flush()
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import contextlib
 import math
-import os
 import socket
 from collections.abc import AsyncIterator, Callable
 from functools import partial
@@ -21,14 +20,15 @@ import trio
 from meshd.children import wait_exit
 from meshd.errors import ConnectionLost, StartError
 from meshd.features.up import plan
-from meshd.features.up.lines import OwnAddress, format_record, is_notable, own_address
+from meshd.features.up.lines import OwnAddress, format_record, is_notable, lacks_port, own_address
 from meshd.features.up.orders import GATEWAY_NAME, NAME_END, Notice, Order, decode_notice, encode
 from meshd.features.up.output import LineReader, Output, open_terminal
 from meshd.features.up.plan import RELEASE_SERVICE, Layout
 from meshd.features.up.procfile import Entry
 from meshd.features.up.runner.children import Child, Children, Streams
 from meshd.features.up.runner.session import Report
-from meshd.features.up.terminals import STDIN, InputPipe, LineTerminal, without_pagers
+from meshd.features.up.states import Progress
+from meshd.features.up.terminals import InputPipe, LineTerminal, without_pagers
 from meshd.net.address import Address
 from meshd.net.handover import Channel
 from meshd.text import json_object
@@ -50,7 +50,7 @@ class ProcessLog:
         self._verbose = verbose
         self.admin_address: Address | None = None
         self.is_ready = trio.Event()
-        self._application_sender, self.application_addresses = trio.open_memory_channel[OwnAddress](math.inf)
+        self._application_sender, self.application_addresses = trio.open_memory_channel[OwnAddress | None](math.inf)
 
     def handle_line(self, line: str) -> None:
         """Pass on the addresses in a line, and show it if necessary."""
@@ -62,7 +62,7 @@ class ProcessLog:
         if ADMIN_FIELD in record:
             self.admin_address = Address.parse(record[ADMIN_FIELD])
             self.is_ready.set()
-        if own := own_address(record):
+        if (own := own_address(record)) or lacks_port(record):
             self._application_sender.send_nowait(own)
         if self._verbose or (is_notable(record) and not self._is_quiet()):
             self._report(self._prefix + format_record(record))
@@ -152,6 +152,7 @@ class Member:
     """Set when the present application has opened its port."""
     first_line: int = 0
     """The number of its first line in the history."""
+    progress: Progress = attrs.field(factory=Progress)
     restart_lock: trio.Lock = attrs.field(factory=trio.Lock)
 
     @property
@@ -162,11 +163,13 @@ class Member:
     def note_restart(self, entry: Entry, first_line: int) -> None:
         """A new application will run this entry. An earlier restart that still waits for a port then waits for its port."""
         self.entry, self.first_line = entry, first_line
+        self.progress = Progress()
         if self.listens.is_set():
             self.listens = trio.Event()
 
     def release(self) -> None:
         """Let the entry's command begin."""
+        self.progress = attrs.evolve(self.progress, began=trio.current_time())
         # A migration is no watcher, so it needs no open input.
         self.terminal.release(ends_input=self.entry.service == RELEASE_SERVICE)
 
@@ -180,6 +183,8 @@ class Starter:
     output_nursery: trio.Nursery
     resources: contextlib.ExitStack
     verbose: bool
+    has_terminal: bool
+    """Whether ``meshd up`` was started from one."""
     _logs: dict[str, ProcessLog] = attrs.field(factory=dict, init=False)
     """Those of the proxies, by the names before their lines."""
     _orders: Channel | None = attrs.field(default=None, init=False)
@@ -217,7 +222,7 @@ class Starter:
     def start_entry(self, entry: Entry, runtime: Path) -> Member:
         """Create the streams of an entry, and start its sidecar."""
         pipe = None
-        if not os.isatty(STDIN):
+        if not self.has_terminal:
             pipe = self.resources.enter_context(contextlib.closing(InputPipe(runtime / f"{entry.service}.input")))
         pair = self.resources.enter_context(open_terminal(self.output.columns))
         terminal = LineTerminal(pair, pipe, partial(self.output.write, entry.name))

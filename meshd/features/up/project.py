@@ -39,6 +39,8 @@ class Project:
     """The texts of the ``.env`` files that can be read only once. Each start of an application reads the others."""
     limits: Mapping[str, float] = attrs.field(factory=dict)
     """Those of ``--limit``, for all proxies."""
+    flags: str = ""
+    """A text that is the same for two runs with the same flags."""
 
 
 def write_project(runtime: Path, project: Project) -> None:
@@ -62,16 +64,26 @@ def fetch_project(runtime: Path) -> Project:
     if not project.piped:
         return project
     try:
-        with socket.socket(socket.AF_UNIX) as sock, short_path(runtime.resolve() / SOCKET) as path:
-            sock.settimeout(LAUNCHER_TIMEOUT)
-            sock.connect(str(path))
-            sock.sendall(encode(Request("pipes", [])))
-            with sock.makefile("rb") as replies:
-                reply = Reply(**json.loads(replies.readline()))
+        reply = ask_launcher(runtime, Request("pipes", []), LAUNCHER_TIMEOUT)
     except (OSError, ValueError) as error:
         problem = f"`meshd up` does not send the text of {first_names(list(project.piped))}"
         raise StartError(f"{problem} ({error}): start it again", exit_code=UNREACHABLE) from error
     return attrs.evolve(project, piped=json.loads(reply.output))
+
+
+def ask_launcher(runtime: Path, request: Request, timeout: float | None) -> Reply:
+    """Send a request that has one reply.
+
+    Raises:
+        OSError: the launcher cannot be reached, or does not reply in time.
+        ValueError: it has ended.
+    """
+    with socket.socket(socket.AF_UNIX) as sock, short_path(runtime.resolve() / SOCKET) as path:
+        sock.settimeout(timeout)
+        sock.connect(str(path))
+        sock.sendall(encode(request))
+        with sock.makefile("rb") as replies:
+            return Reply(**json.loads(replies.readline()))
 
 
 def mark_project(directory: Path, environ: Mapping[str, str]) -> None:

@@ -1,4 +1,4 @@
-"""The socket of ``meshd up`` for the commands ``restart``, ``logs`` and ``attach``.
+"""The socket of ``meshd up`` for the other commands, such as ``restart``, ``logs``, ``attach`` and ``down``.
 
 The socket and its directory are open only to the user who runs ``meshd up``.
 """
@@ -28,6 +28,7 @@ from meshd.features.up.runner.children import Children
 from meshd.features.up.supervisor import Supervisor
 from meshd.net.owners import Contained, Owner, run_owned
 from meshd.net.unix import listen_unix
+from meshd.text import first_names
 from meshd.units import SECONDS
 
 CONTEXT_LINES: Final = 20
@@ -90,7 +91,7 @@ class Server:
             with short_path(self.supervisor.layout.runtime / SOCKET) as path:
                 sock = listen_unix(path, mode=0o600)
         except (ConfigError, OSError) as error:
-            self.supervisor.session.report(f"warning: restart, logs and attach do not work: {error}; change TMPDIR")
+            self.supervisor.session.report(f"warning: commands cannot control the processes: {error}; change TMPDIR")
             return
         with trio.socket.from_stdlib_socket(sock) as listener:
             async with trio.open_nursery() as clients_nursery:
@@ -121,10 +122,34 @@ class Server:
                 await self._send_logs(client, request, lines)
             elif request.action == "pipes":
                 await client.send(Reply(json.dumps(self.supervisor.project.piped), code=0))
+            elif request.action == "states":
+                await client.send(Reply(json.dumps(self.supervisor.process_states()), code=0))
+            elif request.action == "wait":
+                await self._wait_processes(client, request)
+            elif request.action == "down":
+                self.supervisor.session.stop("meshd down")
+                await client.send(Reply())
+                await anext(lines, b"")
             else:
                 await self._attach(client, request, lines)
         except (StartError, ConfigError) as error:
             await client.send(Reply(note=str(error), code=error.exit_code))
+
+    async def _wait_processes(self, client: Client, request: Request) -> None:
+        supervisor = self.supervisor
+        if not supervisor.session.children.is_stopping and (names := supervisor.changed_lines()):
+            problem = f"{supervisor.procfile} has changed since the start ({first_names(names)})"
+            raise StartError(f"{problem}: run `meshd down`, and then this command again")
+        try:
+            processes = await supervisor.wait_processes(request.timeout)
+            reply = Reply("".join(f"{each.name} {each.reason}\n" for each in processes), code=0)
+        except StartError as error:
+            hint = "the mesh continues: run `meshd restart NAME`, or `meshd down`"
+            reply = Reply(note=f"{error}\n{hint}", code=error.exit_code)
+        if supervisor.session.children.is_stopping:
+            # The command learns it from the end of the connection.
+            await trio.sleep_forever()
+        await client.send(reply)
 
     async def _restart(self, client: Client, request: Request) -> None:
         results = await self.supervisor.restart(request.names)

@@ -20,12 +20,13 @@ import trio
 
 from meshd.app.hot_restart.protocol import SOCKET_DIRECTORY
 from meshd.app.hot_restart.takeover import read_greetings
+from meshd.app.proxy.port_choice import PortProtocol
 from meshd.app.settings import AUTO_PORT
 from meshd.children import describe_exit, shell_exit_code, wait_exit
 from meshd.config.model.hosts import service_host
 from meshd.control.discovery import console_link
 from meshd.errors import UNREACHABLE, ConfigError, ConnectionLost, StartError
-from meshd.features.up import checkouts, files, plan
+from meshd.features.up import checkouts, files, plan, states
 from meshd.features.up.client import MeshClient
 from meshd.features.up.history import ends_with_question
 from meshd.features.up.lines import address_line, welcome_lines
@@ -37,8 +38,11 @@ from meshd.features.up.procfile import Entry
 from meshd.features.up.project import Project
 from meshd.features.up.runner.children import Streams
 from meshd.features.up.runner.session import POLL_INTERVAL, READY_TIMEOUT, Session, wait_control_plane
+from meshd.features.up.shutdown import CHILDREN_RECORD, record_processes
 from meshd.features.up.terminals import watch_typing
 from meshd.net.address import Address
+from meshd.net.owners import run_job
+from meshd.protocol.messages.processes import ProcessState
 from meshd.protocol.snapshot.names import outbound_cluster
 from meshd.text import similar_names
 from meshd.units import SECONDS
@@ -56,6 +60,10 @@ CONTESTED_TIMEOUT: Final = 30 * SECONDS
 """How long the others wait for the port of a line in ``Layout.contested``."""
 FAILURE_LINES: Final = 10
 """``meshd restart`` shows the last lines of a process that has failed."""
+START_FAILURE_LINES: Final = 40
+"""The same for ``--detach``, whose reader often has nothing but the log of a CI job."""
+RETRY_INTERVAL: Final = 1 * SECONDS
+"""Between two requests to a server that does not respond."""
 
 
 class RestartResult(NamedTuple):
@@ -77,11 +85,13 @@ class Supervisor:
     client: MeshClient
     procfile: Path
     project: Project
+    is_detached: bool
+    """The mesh then outlives its applications, so that commands still show and restart them."""
     _command_code: int | None = attrs.field(default=None, init=False)
     _members: Sequence[Member] = attrs.field(default=(), init=False)
     _gateway: Address | None = attrs.field(default=None, init=False)
     """Its admin interface."""
-    _is_started: trio.Event = attrs.field(factory=trio.Event, init=False)
+    is_started: trio.Event = attrs.field(factory=trio.Event, init=False)
     _applications_nursery: trio.Nursery | None = attrs.field(default=None, init=False)
     """None before the start of the applications, and after their end."""
     _typing_scope: trio.CancelScope = attrs.field(factory=trio.CancelScope, init=False)
@@ -99,6 +109,7 @@ class Supervisor:
         layout, starter = self.layout, self.starter
         control = starter.start_control(layout)
         proxies, gateway_log = starter.start_proxies(layout)
+        record_processes(layout.runtime / CHILDREN_RECORD, (control.child.pid, proxies.child.pid))
         # The end of one of these two processes ends the run.
         async with trio.open_nursery() as mesh_nursery:
             mesh_nursery.start_soon(_fail_on_exit, control)
@@ -108,6 +119,8 @@ class Supervisor:
             descriptor = await wait_control_plane(layout.runtime)
             if self.command:
                 await self.client.check_configuration(descriptor)
+            elif self.is_detached:
+                await self.client.check_configuration(descriptor, "no process was started")
             self.session.report(welcome_lines(layout, console_link(descriptor.console, descriptor.secret)))
             for member in members:
                 mesh_nursery.start_soon(self._end_unanswered_input, member)
@@ -140,7 +153,7 @@ class Supervisor:
     async def wait_member(self, name: str) -> Member:
         """The member with a name, once the applications have begun. Raises StartError."""
         service = self.find_entry(name).service
-        await self._is_started.wait()
+        await self.is_started.wait()
         return next(member for member in self._members if member.entry.service == service)
 
     async def restart(self, names: Sequence[str]) -> list[RestartResult]:
@@ -167,6 +180,70 @@ class Supervisor:
         if len(results) < len(entries):
             results.append(RestartResult("the result is unknown: `meshd up` is stopping; read its output", UNKNOWN))
         return results
+
+    def process_states(self) -> list[ProcessState]:
+        """The state of each line of the Procfile."""
+        now, port = trio.current_time(), self.layout.gateway.port
+        found = []
+        for member in self._members:
+            must_listen = self._must_listen(member)
+            if (code := member.sidecar.code) is None:
+                state = states.running_state(
+                    member.entry, member.progress, now, must_listen=must_listen, gateway_port=port
+                )
+            else:
+                state = states.exited_state(member.entry, code, must_listen=must_listen)
+            found.append(state)
+        return [*found, *map(states.excluded_state, self.layout.excluded)]
+
+    def _must_listen(self, member: Member) -> bool:
+        return states.is_server(member.entry, self._entries())
+
+    def _entries(self) -> list[Entry]:
+        """All lines, with the commands of their last start."""
+        started = [member.entry for member in self._members] or self.layout.entries
+        return [*started, *self.layout.excluded]
+
+    async def wait_processes(self, seconds: float) -> list[ProcessState]:
+        """Wait until all processes have started. The time counts from the beginning of their commands.
+
+        Raises:
+            StartError: one has failed, or does not respond in time. The message has its last lines.
+        """
+        await self.is_started.wait()
+        deadline = trio.current_time() + seconds
+        while True:
+            found = self.process_states()
+            pending = [each for each in found if not each.is_started]
+            if exited := [each for each in pending if each.exit_code is not None]:
+                raise StartError(self._describe_failures(exited, ""), exit_code=1)
+            late = [each for each in pending if not each.is_new]
+            if late and trio.current_time() >= deadline:
+                raise StartError(self._describe_failures(late, f" within {seconds:g} s (--timeout)"), exit_code=1)
+            if not pending:
+                return found
+            await trio.sleep(POLL_INTERVAL)
+
+    def _describe_failures(self, failed: Sequence[ProcessState], limit: str) -> str:
+        members = {member.entry.service: member for member in self._members}
+        texts = []
+        for process in failed:
+            lines = self._last_lines(members[process.service], START_FAILURE_LINES)
+            log = f"its last lines are:\n{lines}" if lines else "it has no output"
+            heading = f"{process.name} has not started{limit}: it" if limit else process.name
+            texts.append(f"{heading} {process.reason}; {log}")
+        return "\n".join(texts)
+
+    def _last_lines(self, member: Member, count: int) -> str:
+        """Those that the present process has written."""
+        output, names = self.starter.output, {member.entry.name}
+        lines = [*output.history.select(names, count, only_own=True), *output.unfinished_lines(names)]
+        return output.format_lines((line for line in lines if line.number >= member.first_line), Style()).rstrip()
+
+    def changed_lines(self) -> list[str]:
+        """The names of the lines that the Procfile has gained, lost or changed since their start. Raises ConfigError."""
+        different = set(self._read_procfile()).symmetric_difference(self._entries())
+        return sorted({entry.name for entry in different})
 
     def _read_procfile(self) -> Sequence[Entry]:
         if self.procfile.exists() and not self.procfile.is_file():
@@ -247,9 +324,7 @@ class Supervisor:
             text = f"{name} has started, and has exited ({describe_exit(code)})"
             if not code:
                 return RestartResult(text)
-            output = self.starter.output
-            lines = [line for line in output.history.select({name}, FAILURE_LINES) if line.number >= member.first_line]
-            return RestartResult(f"{text}\n{output.format_lines(lines, Style())}".rstrip(), 1)
+            return RestartResult(f"{text}\n{self._last_lines(member, FAILURE_LINES)}".rstrip(), 1)
         if member.has_listened and not member.listens.is_set():
             missing = f"{name} has started, but does not listen after {timeout:g} s"
             return RestartResult(f"the result is unknown: {missing}; run `meshd logs {name}`", UNKNOWN)
@@ -319,15 +394,15 @@ class Supervisor:
         try:
             async with trio.open_nursery() as applications_nursery:
                 self._applications_nursery = applications_nursery
-                self._is_started.set()
+                self.is_started.set()
                 for member in members:
                     applications_nursery.start_soon(self._follow, member, applications_nursery.cancel_scope)
                 if self.command:
                     await _wait_release(members)
                     self._command_code = await self._run_command()
                     applications_nursery.cancel_scope.cancel()
-                elif self.layout.excluded:
-                    # The user runs these applications, and they need the mesh.
+                elif self.layout.excluded or self.is_detached:
+                    # The user runs the excluded applications, and they need the mesh.
                     await trio.sleep_forever()
         finally:
             self._applications_nursery = None
@@ -344,10 +419,24 @@ class Supervisor:
             applications_scope.cancel()
 
     async def _report_addresses(self, member: Member) -> None:
-        async for own in member.sidecar.log.application_addresses:
-            member.has_listened = True
-            member.listens.set()
-            self._report(member, address_line(member.entry.service, own, self.layout.gateway.port))
+        service = member.entry.service
+        async with trio.open_nursery() as probes_nursery:
+            async for own in member.sidecar.log.application_addresses:
+                progress = member.progress = member.progress.with_address(own, service)
+                if own is None:
+                    continue
+                if progress.is_silent and own.protocol is PortProtocol.TCP:
+                    probes_nursery.start_soon(run_job, self._wait_response, member, progress, own.address)
+                member.has_listened = True
+                member.listens.set()
+                self._report(member, address_line(service, own, self.layout.gateway.port))
+
+    async def _wait_response(self, member: Member, progress: states.Progress, address: Address) -> None:
+        """The sidecar no longer asks a server that has been silent for long."""
+        while member.progress is progress:
+            if await self.client.responds(address) and member.progress is progress:
+                member.progress = attrs.evolve(progress, is_silent=False)
+            await trio.sleep(RETRY_INTERVAL)
 
     async def _run_command(self) -> int:
         # From now on, the keyboard belongs to the command.

@@ -11,7 +11,7 @@ from meshd.unknown import Unknown
 
 OK, WARNING, ERROR = "ok", "warning", "error"
 INCIDENTS, CONTROL, PROXIES, TRAFFIC, HERE = "incidents", "control plane", "proxies", "requests", "this machine"
-INTERCEPTS = "intercepts"
+INTERCEPTS, PROCFILE = "intercepts", "Procfile"
 
 CACHED_QUERY: Final = "cached=1"
 """The query of a client that asks often, and accepts recent results."""
@@ -52,7 +52,7 @@ class Line:
     """The result of one check."""
 
     part: str
-    """``incidents``, ``control plane``, ``proxies``, ``requests``, ``intercepts`` or ``this machine``."""
+    """``incidents``, ``control plane``, ``proxies``, ``requests``, ``intercepts``, ``Procfile`` or ``this machine``."""
     state: str
     """``ok``, ``warning`` or ``error``."""
     text: str

@@ -13,6 +13,7 @@ REPEATED = {
     "cert unban": 1,
     "bug-report": 1,
     "delete": 1,
+    "down": 0,
     "edit": 0,
     "external add": 0,
     "external remove": 1,

@@ -2,18 +2,23 @@
 
 from __future__ import annotations
 
+import os
 import select
 import sys
+from collections import deque
 from typing import Annotated, Final
 
 import typer
 
 from meshd import streams
+from meshd.app.project import find_project
 from meshd.cli.output import use_colour
 from meshd.errors import UNREACHABLE, StartError
 from meshd.features.up.cli.attachment import Attachment
 from meshd.features.up.cli.connection import Connection, send_request
+from meshd.features.up.logfile import log_path, read_lines
 from meshd.features.up.messages import Request
+from meshd.features.up.procfile import Entry
 from meshd.units import SECONDS
 from meshd.unknown import Unknown, UnknownResult
 
@@ -53,7 +58,8 @@ def logs(
 ) -> None:
     """Print the output of the `meshd up` that runs in this project.
 
-    It has the last 5,000 lines of each process, also of one that has exited.
+    It has the last 5,000 lines of each process, also of one that has exited. After the end of a run with --detach, it
+    prints the log of that run.
 
     Example: meshd logs api -f
     """
@@ -67,8 +73,13 @@ def logs(
         is_plain=is_piped and len(names or ()) == 1,
         is_whole=is_piped,
     )
-    with send_request(request) as connection:
-        code = _show_replies(connection, needs_reader=True)
+    try:
+        with send_request(request) as connection:
+            code = _show_replies(connection, needs_reader=True)
+    except StartError:
+        if not _show_ended_run(request):
+            raise
+        return
     if code is None and not follow:
         raise StartError("`meshd up` has ended", exit_code=UNREACHABLE)
     raise typer.Exit(code or 0)
@@ -87,6 +98,22 @@ def attach(name: Annotated[str, typer.Argument(metavar="NAME", help="A process o
     if end.note:
         print(f"meshd: {end.note}", file=sys.stderr)
     raise typer.Exit(end.code or 0)
+
+
+def _show_ended_run(request: Request) -> bool:
+    """Print the log of a detached run that has ended. Returns False if there is none."""
+    place = find_project(os.environ)
+    if place is None or place.directory is None or not (path := log_path(place.directory, os.environ)).exists():
+        return False
+    print(f"meshd: `meshd up` has ended, so these lines are from {path}", file=sys.stderr)
+    services = {Entry(name, "").service for name in request.names}
+    selected: deque[str] = deque(maxlen=request.tail)
+    for line in read_lines(path):
+        author, _, text = line.partition(" |")
+        if not services or Entry(author.rstrip(), "").service in services:
+            selected.append(text.removeprefix(" ") if request.is_plain else line)
+    sys.stdout.writelines(selected)
+    return True
 
 
 def _show_replies(connection: Connection, *, needs_reader: bool) -> int | None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Final
 
 import typer
 
@@ -12,6 +12,10 @@ from meshd.app.settings import ListenAddress
 from meshd.cli.options import parsers, shared
 from meshd.cli.output import use_colour
 from meshd.features.up.plan import GATEWAY_ADDRESS, UpSettings
+from meshd.units import SECONDS
+
+DEFAULT_TIMEOUT: Final = 60 * SECONDS
+"""Requests wait as long for a process that starts."""
 
 
 def up(
@@ -59,6 +63,16 @@ def up(
             show_default=f"{GATEWAY_ADDRESS.address}, or the next free port",
         ),
     ] = None,
+    detach: Annotated[
+        bool,
+        typer.Option(
+            "--detach", "-d", help="Return when the processes respond, and leave them running until `meshd down`."
+        ),
+    ] = False,
+    timeout: Annotated[
+        float | None,
+        parsers.duration_option("--timeout", help="How long --detach waits for the processes.", show_default="60s"),
+    ] = None,
     limit: shared.LimitOption = None,
     verbose: Annotated[
         bool, typer.Option("--verbose", "-v", help="Show the whole log of the control plane and the proxies.")
@@ -72,8 +86,17 @@ def up(
 
     With a command, it stops when the command ends, and returns its exit code.
 
+    With --detach, a process that fails or does not respond stops all of them. The command then prints its last lines,
+    and exits with 1.
+
     Example: meshd up -- pytest
     """
+    if detach and command:
+        raise typer.BadParameter(
+            "run `meshd up --detach`, and then `meshd up -- COMMAND`", param_hint="--detach with a command"
+        )
+    if timeout is not None and not detach:
+        raise typer.BadParameter("it needs --detach", param_hint="--timeout")
     settings = UpSettings(
         procfile=procfile,
         env_files=tuple(map(Path, _split_commas(env_file))),
@@ -84,9 +107,9 @@ def up(
         verbose=verbose,
         colour=use_colour(sys.stderr if command else sys.stdout),
     )
-    from meshd.features.up.launcher import run
+    from meshd.features.up.launcher import run, run_detached
 
-    sys.exit(run(settings))
+    sys.exit(run_detached(settings, DEFAULT_TIMEOUT if timeout is None else timeout) if detach else run(settings))
 
 
 def _split_commas(values: list[str] | None) -> tuple[str, ...]:

@@ -53,6 +53,7 @@ class Session:
     report: Report
     stop_signal: int = attrs.field(default=0, init=False)
     """The signal that has ended the work; 0 for none."""
+    _work_scope: trio.CancelScope = attrs.field(factory=trio.CancelScope, init=False)
 
     async def run(self, work: Callable[[], Awaitable[int]]) -> int:
         """Run the work, which starts the processes. They have all ended when this returns.
@@ -61,12 +62,11 @@ class Session:
             The exit code of the work; 0 if a signal has stopped it.
         """
         code = 0
-        work_scope = trio.CancelScope()
         # A failure of the work ends the launcher.
         async with trio.open_nursery() as session_nursery:
-            await session_nursery.start(self._watch_signals, work_scope)
+            await session_nursery.start(self._watch_signals)
             try:
-                with work_scope:
+                with self._work_scope:
                     code = await work()
             finally:
                 with trio.move_on_after(MAX_STOP_TIME, shield=True):
@@ -75,7 +75,15 @@ class Session:
             session_nursery.cancel_scope.cancel()
         return code
 
-    async def _watch_signals(self, work_scope: trio.CancelScope, task_status: trio.TaskStatus[None]) -> None:
+    def stop(self, cause: str, number: int = signal.SIGTERM) -> None:
+        """End the work as for this signal, unless it has ended."""
+        if not (self.stop_signal or self.children.is_stopping):
+            streams.limit_exit_wait()
+            self.stop_signal = number
+            self.report(f"\nStopping ({cause}) ...")
+            self._work_scope.cancel()
+
+    async def _watch_signals(self, task_status: trio.TaskStatus[None]) -> None:
         """The first signal stops the work, and the second kills all processes. SIGUSR1 is for their log files."""
         numbers = set(handled_signals())
         if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
@@ -90,10 +98,7 @@ class Session:
                     streams.limit_exit_wait(0)
                     self.children.kill_all()
                 elif stops_launcher(number):
-                    streams.limit_exit_wait()
-                    self.stop_signal = number
-                    self.report(f"\nStopping ({name_of(number)}) ...")
-                    work_scope.cancel()
+                    self.stop(name_of(number), number)
 
 
 def stops_launcher(number: int) -> bool:
