@@ -357,7 +357,7 @@ async def test_a_rate_limit_applies_again(mesh: Mesh, last_part: LastPart, share
 
 
 @slow
-@state("recorded requests", "service graph", "audit log")
+@state("recorded traffic", "service graph", "audit log")
 @pytest.mark.undisturbed("replica", reason="a new control plane with etcd begins its own record")
 async def test_calls_stay_recorded(mesh: Mesh, last_part: LastPart) -> None:
     await add_reviews(mesh)
