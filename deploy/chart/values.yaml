@@ -150,7 +150,7 @@ control:
   # A HorizontalPodAutoscaler instead of replicas.
   autoscaling: {enabled: false, minReplicas: 2, maxReplicas: 5, targetCPUUtilizationPercentage: 80}
 
-# What becomes of an object of the mesh while no control plane can be asked: Ignore lets it in, and it is judged later.
+# What becomes of an object of the mesh while no control plane can be asked: Ignore lets it in, and it is validated later.
 validation:
   failurePolicy: Ignore
 

@@ -26,7 +26,7 @@ services:
     - ./mesh:/etc/meshd/store:ro
     - control:/var/lib/meshd
 
-  # A token for each sidecar, good once; made anew by every `up`, and needed by sidecars that are new.
+  # A token for each sidecar, valid once; made anew by every `up`, and needed by sidecars that are new.
   tokens:
     <<: *meshd
     restart: "no"

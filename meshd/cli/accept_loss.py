@@ -28,9 +28,9 @@ def accept_loss(
 ) -> None:
     """Accept that a store or registry has lost its content.
 
-    If a directory is gone or unmounted, or a store or registry has lost its data, its last resources stay in force, and
-    `meshd check` fails. Restore the content if you can. Otherwise, this command puts what the source holds now into
-    force. That removes the lost resources, including policies that deny requests. You must be an editor, or the
+    If a directory is gone or unmounted, or a store or registry has lost its data, its last resources stay active, and
+    `meshd check` fails. Restore the content if you can. Otherwise, this command applies what the source contains
+    now. That removes the lost resources, including policies that deny requests. You must be an editor, or the
     control plane's user on its machine. Exit code 1: the source has lost nothing.
     """
     from meshd.cli.clients.control import send_operator_request
@@ -41,7 +41,7 @@ def accept_loss(
         run_async(_accept_at_proxy, proxy, source)
     else:
         send_operator_request(control, LostSource, "accept-loss", LostSource(source))
-    print_message(f"the loss is accepted: only the present content of {source} stays in force")
+    print_message(f"the loss is accepted: only the present content of {source} stays active")
 
 
 async def _accept_at_proxy(name: str, source: str) -> None:

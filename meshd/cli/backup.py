@@ -127,7 +127,7 @@ def backup(
     """Save the CA, tokens, bans, operators and the configuration in one file. The control plane can keep running.
 
     With sudo, the file also includes the systemd units' settings. Keep it secret: it contains the CA's private key.
-    It has the resources that are in force, and beside them the files with errors. Exit code 1: it was written, but
+    It has the active resources, and beside them the files with errors. Exit code 1: it was written, but
     lacks something that the mesh needs. It never replaces a more complete backup.
 
     Example: meshd backup meshd-backup.tar.gz
@@ -173,14 +173,12 @@ def backup(
 def _print_warnings(archive: Backup) -> None:
     """Name the differences between the configuration of a backup and the store that it was made from."""
     if archive.replaced:
-        print_message(
-            f"warning: the backup has the versions that were in force, because {first_names(archive.replaced)}"
-        )
+        print_message(f"warning: the backup has the active versions, because {first_names(archive.replaced)}")
     if archive.unapplied:
         names = first_names(archive.unapplied)
-        print_message(f"warning: files that were not in force are in the archive's directory unapplied: {names}")
+        print_message(f"warning: files that were not active are in the archive's directory unapplied: {names}")
     for name, reason in archive.unreadable.items():
-        print_message(f"warning: the backup has only what was in force from the store's path {name}: {reason}")
+        print_message(f"warning: the backup has only the active resources from the store's path {name}: {reason}")
 
 
 def _describe_missing(archive: Backup) -> str:

@@ -134,7 +134,7 @@ def test_five_releases_change_only_the_tag(engine):
     assert "5 was promoted" in release(5, 0)
     assert "6 was promoted" in release(6, 0)
     assert "nothing has changed" in release(6, 0)
-    assert "a return is not judged" in release(5, 0)
+    assert "a return is not evaluated" in release(5, 0)
     assert "5 is stable again" in run_in(engine, "shop", "meshd rollout status web --wait --version 5")
     assert "Recreate" not in run_in(engine, "shop", "docker compose up --detach")
     assert (images_of(engine, "shop"), failures(engine)) == (["web:5"], failed)

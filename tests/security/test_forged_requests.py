@@ -52,7 +52,7 @@ async def test_a_client_cannot_change_the_path_for_gunicorn(nursery, autojump_cl
 @pytest.mark.parametrize("path", ["/", "/admin*", "/a-1/*", "*.php", "/users/{*}/keys", "/é"])
 def test_an_explanation_shows_the_path_and_not_its_expression(path):
     rule = with_all_spellings(AuthorizationRule(operations=(Operation(paths=(path_match(path, lax=True),)),)))
-    assert [*map(describe_expression, rule.operations[0].paths)] == [f"any spelling of '{path}'", "with '..'"]
+    assert [*map(describe_expression, rule.operations[0].paths)] == [f"any URL equivalent to '{path}'", "with '..'"]
 
 
 async def test_a_mapped_block_contains_the_ipv4_client(nursery, autojump_clock):

@@ -382,6 +382,6 @@ def _format_policy(line: PolicyLine) -> str:
 
 def _format_places(line: PolicyLine) -> str:
     if not line.in_force:
-        return f": not in force at {first_names(line.missed)}" if line.missed else ""
+        return f": not active at {first_names(line.missed)}" if line.missed else ""
     missed = f"; not at {first_names(line.missed)}" if line.missed else ""
-    return f": in force at {first_names(line.in_force)}{missed}"
+    return f": active at {first_names(line.in_force)}{missed}"

@@ -15,7 +15,7 @@ from meshd.config.model.mesh import Mesh
 
 @analyzer(
     "meshd.Protection",
-    "each security policy is in force, and no way leads around it",
+    "each security policy is active, and no request can bypass it",
     *PROTECTION_CODES,
     SERVICE_PORT,
     NEVER_ENABLED,

@@ -306,7 +306,7 @@ class GapCheck:
 
 
 def _nowhere(cause: str, missing: MissingTarget | None = None) -> Problem:
-    return COVERS_NO_TRAFFIC.problem(_SPEC, f"this policy is in force nowhere: {cause}", missing=missing)
+    return COVERS_NO_TRAFFIC.problem(_SPEC, f"this policy is not active anywhere: {cause}", missing=missing)
 
 
 def _open_way(way: str, entrance: Entrance | None = None) -> Problem:

@@ -57,7 +57,7 @@ def listed_sites(
             if route.is_exempt:
                 options.append("--no-password")
             if row.is_held:
-                options.append("(held back: see `meshd check`)")
+                options.append("(not published yet: see `meshd check`)")
             fields = {
                 "url": site_url(site, listen_ports),
                 "host": site.host,

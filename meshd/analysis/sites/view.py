@@ -98,7 +98,7 @@ def _port_problem(gateway: NodeStatus, port: int) -> str:
 
 def _route_problems(listed: ListedSite) -> Iterator[dict[str, str]]:
     if listed.is_held:
-        yield _problem(WARNING, "its latest change is held back", "`meshd check` shows why")
+        yield _problem(WARNING, "its latest change is not published yet", "`meshd check` shows why")
     if listed.destination is None and listed.row["source"] == "label":
         yield _problem(ERROR, "no running container has a valid label for it", "`meshd check` shows why")
 

@@ -157,4 +157,4 @@ class ChangedStore:
         details = {"previous": self._change.previous.roots[0]}
         if self._dropped:
             details["dropped"] = first_names(policy.name for policy in self._dropped)
-        log.info("another store is in force", extra=details)
+        log.info("another store is now active", extra=details)

@@ -251,7 +251,7 @@ class GatewayRole:
             return {"listeners": listeners, **self._describe_sites()}
         labels = ", ".join(f"{name}={value}" for name, value in self.settings.workload.labels)
         # The files may have such a Gateway that is invalid or held back.
-        reason = f"no Gateway in force has a selector for the labels of this gateway: {labels}"
+        reason = f"no active Gateway has a selector for the labels of this gateway: {labels}"
         return {"listeners": "none", "reason": reason}
 
     def _describe_sites(self) -> dict[str, str]:

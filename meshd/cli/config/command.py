@@ -87,7 +87,9 @@ def get(
         if row.note:
             print_message(printable(f"{row.kind} {row.namespace}/{row.name}: {row.note}"))
         elif row.is_held:
-            print_message(printable(f"{row.kind} {row.namespace}/{row.name} is held back: `meshd check` shows why"))
+            print_message(
+                printable(f"{row.kind} {row.namespace}/{row.name} is not applied yet: `meshd check` shows why")
+            )
     if output == "yaml":
         print("---\n".join(row.text for row in resources), end="")
     elif output == "json":
@@ -177,7 +179,7 @@ def apply(
     editor, or the control plane's user on its machine. If systemd runs it, use `sudo`. A warning names the recent
     calls that would now fail.
 
-    Exit code 1: the control plane rejected the resources, --wait found that they are not in force, or --guard could
+    Exit code 1: the control plane rejected the resources, --wait found that they are not active, or --guard could
     not finish; 3: --traffic found calls that would fail, or --guard rolled the change back; 4: the result is unknown,
     as when --traffic lacks a value or --guard sees too few calls; 65: the files have errors.
 
@@ -524,14 +526,15 @@ def wait(
     timeout: TimeoutOption = 60.0,
     control: shared.ControlOrConsoleOption = "",
 ) -> None:
-    """Wait until the whole store, or the resources of your files, are in force at all proxies that they concern.
+    """Wait until the whole store, or the resources of your files, are active at all proxies that they concern.
 
     With -f, it first waits until the store has the content of the files, as after `kubectl apply` or a Git sync. The
     problems of other resources are then only warnings.
 
-    Exit code 1: something is not in force in time. It has an error, is held back, or is a protection that does not
-    protect; or a proxy rejects it, or cannot load what it needs. Exit code 4: meshd cannot tell, for example whether a
-    silent proxy still runs. The output has the names and the reasons. Exit code 65: your files have errors.
+    Exit code 1: something is not active in time. It has an error, is a route that is not published yet, or is an
+    access policy that is misplaced or bypassed; or a proxy rejects it, or cannot load what it needs. Exit code 4: meshd
+    cannot tell, for example whether a silent proxy still runs. The output has the names and the reasons.
+    Exit code 65: your files have errors.
 
     Example: meshd wait -f routes.yaml
     """

@@ -49,7 +49,7 @@ SelectorOption = Annotated[
     ),
 ]
 WaitOption = Annotated[
-    bool, typer.Option("--wait", help="Wait until the change is in force at all proxies that it concerns.")
+    bool, typer.Option("--wait", help="Wait until the change is active at all proxies that it concerns.")
 ]
 TimeoutOption = Annotated[
     float, typer.Option("--timeout", parser=parsers.seconds, metavar="SECONDS", help="How long to wait.")
@@ -75,7 +75,7 @@ def finish_change(response: ChangeResponse, control: str, *, dry_run: bool, wait
             print_message("the control plane would reject it")
             raise typer.Exit(NOT_DONE)
     elif any(finding.code == HELD_BACK for finding in findings):
-        print_message("the change is stored, but a part of it is held back")
+        print_message("the change is stored, but a part of it is not applied yet")
         raise typer.Exit(NOT_DONE)
     elif wait:
         from meshd.protocol.messages.operator import WaitRequest
@@ -196,9 +196,9 @@ def _check_proxies_current(response: WaitResponse, *, is_file: bool) -> None:
         total = format_count(max(count, response.proxies), "proxy", "proxies")
         print_message(f"{count} of {total} {'does' if count == 1 else 'do'} not run version {response.version}")
     elif is_file:
-        print_message("the resources of your files are not in force")
+        print_message("the resources of your files are not active")
     else:
-        print_message(f"version {response.version} is stored, but is not in force everywhere")
+        print_message(f"version {response.version} is stored, but is not active everywhere")
     raise typer.Exit(NOT_DONE)
 
 

@@ -179,6 +179,6 @@ def print_resources(plan: Plan, *, with_keys: bool) -> None:
     _print_notes(plan)
     if len(printed) < len(plan.resources):
         print_message(
-            "this has no key: when these resources are in force, repeat the command without --dry-run to store only "
+            "this has no key: when these resources are active, repeat the command without --dry-run to store only "
             "the key, or add --print-keys, which Kubernetes needs"
         )

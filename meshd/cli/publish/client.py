@@ -227,7 +227,7 @@ def report(change: Change, plan: Plan, destination: Destination, version: str, t
 def _summary(url: str, *, works: bool, is_bypassed: bool) -> str:
     faults = [] if works else ["does not work yet"]
     if is_bypassed:
-        faults.append("requests can bypass a protection")
+        faults.append("requests can bypass an access policy")
     return f"{url} is published, but {', and '.join(faults)}" if faults else f"{url} is published"
 
 

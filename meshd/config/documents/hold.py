@@ -114,7 +114,7 @@ class _Unreadable:
 
     @property
     def cause(self) -> str:
-        return self.misplacement or f"{self.origin} is unreadable and may be a protection: correct or remove it"
+        return self.misplacement or f"{self.origin} is unreadable and may be an access policy: correct or remove it"
 
 
 class RouteHold:
@@ -331,21 +331,23 @@ def _find_held(
         if not cause:
             continue
         subject = "this new route" if old is None else "this change of a running route"
-        reasons[key] = f"{subject} is held back, because {cause}"
+        reasons[key] = f"{subject} is not published yet, because {cause}"
         causes_by_host.update(dict.fromkeys(hosts_of(new), cause))
         if old is not None and not serves_no_more(old, new):
             outdated = f"{key} still runs in its previous version. {cause}"
     for key, old in removed.items():
         if _is_route(old) and (hosts := hosts_of(old) & causes_by_host.keys()):
             cause = causes_by_host[min(hosts)]
-            reasons[key] = f"its removal is held back together with a new route for {min(hosts)}, because {cause}"
+            reasons[key] = (
+                f"its removal waits for a new route for {min(hosts)}, which is not published yet, because {cause}"
+            )
             outdated = f"{key} still runs. {cause}"
         elif _is_route(old) and (cause := _cause_for(old, unreadable, shared)) and (heir := _successor(old, stored)):
-            reasons[key] = f"its removal is held back, because {heir} would serve its requests, and {cause}"
+            reasons[key] = f"its removal is not applied yet, because {heir} would serve its requests, and {cause}"
             outdated = f"{key} still runs. {cause}"
     if outdated:
         for key in _changed_protections(stored, removed, running):
-            reasons[key] = f"this change of a protection is held back, because {outdated}"
+            reasons[key] = f"this change of an access policy is not applied yet, because {outdated}"
     return reasons
 
 

@@ -242,7 +242,7 @@ def _last_good_finding(invalid: Entry, last: Entry) -> Finding:
     return Finding(
         LAST_GOOD_IN_FORCE,
         Level.INFO,
-        "the last valid version stays in force until you correct this one",
+        "the last valid version stays active until you correct this one",
         str(last.key),
         invalid.findings[0].origin if invalid.findings else last.document.origin,
     )
@@ -264,7 +264,7 @@ def _unreadable_part_finding(last: Entry) -> Finding:
         LAST_GOOD_IN_FORCE,
         Level.INFO,
         "it is missing from its file, and a part of that file is unreadable: "
-        "the last valid version stays in force until you correct or remove that part",
+        "the last valid version stays active until you correct or remove that part",
         str(last.key),
         last.document.origin,
     )
@@ -274,7 +274,7 @@ def _vanished_finding(last: Document, invalid_file: str) -> Finding:
     return Finding(
         KEPT_WITHOUT_FILE,
         Level.ERROR,
-        f"it is missing from its file, but its last valid version stays in force until you repair {invalid_file}; "
+        f"it is missing from its file, but its last valid version stays active until you repair {invalid_file}; "
         "on a control plane, `meshd delete` removes it",
         str(last.key),
         last.origin,

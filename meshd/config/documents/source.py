@@ -226,7 +226,7 @@ def loss_finding(
     source: str, problem: str, *, file: str = "", flags: Sequence[str] = (), repair: str = "restore it"
 ) -> Finding:
     """The error of a source that still publishes what it has lost. ``flags`` belong to the command in its hint."""
-    message = f"{problem}, so its last content stays in force: {repair}, {_loss_hint(source, *flags)}"
+    message = f"{problem}, so its last content stays active: {repair}, {_loss_hint(source, *flags)}"
     return Finding(CANNOT_BE_READ, Level.ERROR, message, origin=Origin(file or source))
 
 

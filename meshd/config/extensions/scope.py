@@ -39,7 +39,7 @@ def check_scope(document: Document) -> Iterator[Problem]:
     yield from check_rule_conditions(document, rule, ("spec",))
     for path, condition in with_paths(rule.when, "spec", "when"):
         if condition.key.lower() in _LITERAL_KEYS:
-            yield error((*path, "key"), "other spellings would bypass this condition: use hosts or paths in `to`")
+            yield error((*path, "key"), "equivalent URLs would bypass this condition: use hosts or paths in `to`")
     for path, entry in with_paths(rule.to, "spec", "to"):
         operation = entry.operation or Operation()
         for at, text in with_paths(operation.paths, *path, "operation", "paths"):

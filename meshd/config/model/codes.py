@@ -183,7 +183,7 @@ CONFIG_CODES: Final = (
         "MD0320",
         "HeldBack",
         Level.ERROR,
-        "A new route, or a change that serves more requests, is not in effect, because a protection that may belong "
+        "A new route, or a change that serves more requests, is not published yet, because an access policy that may belong "
         "to it is unreadable or misplaced. Routes that already run continue.",
         "Correct or remove the file or resource that the message names. The route then takes effect.",
     ),

@@ -89,7 +89,7 @@ class RevocationLists:
         """Log one warning when a list is overdue."""
         if self.overdue and not self._warned:
             log.warning(
-                "a revocation list is overdue for renewal; it stays in force",
+                "a revocation list is overdue for renewal; it stays in use",
                 extra={"file": str(self.path), "due": utc_text(self.expiry.expires_at)},
             )
             self._warned = True
@@ -118,7 +118,7 @@ class RevocationLists:
             if self.problem == previous:
                 return self._text
             log.error(  # noqa: TRY400 - no bug of ours
-                "the revocation lists cannot be used; the last valid ones stay in force",
+                "the revocation lists cannot be used; the last valid ones stay in use",
                 extra={"file": str(self.path), "error": str(error)},
             )
         return self._text

@@ -201,7 +201,7 @@ class Bans:
     def _note_error(self, error: UnreadableState, before: UnreadableState | None) -> None:
         self.error = error
         if before is None:
-            log.error("%s; the known bans stay in force", error)
+            log.error("%s; the known bans stay active", error)
 
     def identities(self) -> Mapping[str, str]:
         """The banned identities with the reasons."""

@@ -220,7 +220,7 @@ class FederatedDomains:
     def _set_problem(self, url: str, problem: str) -> None:
         if problem and problem != self._problems.get(url):
             log.warning(
-                "the bundle of another trust domain cannot be fetched; the last one stays in force",
+                "the bundle of another trust domain cannot be fetched; the last one stays in use",
                 extra={"url": url, "error": problem},
             )
         self._problems[url] = problem

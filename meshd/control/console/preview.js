@@ -71,7 +71,7 @@ export function preview() {
       h("div.result", { "aria-live": "polite" }, change() && result && [
         outdated(result, current),
         changes(result.changed),
-        result.error ? failed("Cannot evaluate the recorded requests", result.error) : effect(result.traffic),
+        result.error ? failed("Cannot evaluate the recorded traffic", result.error) : effect(result.traffic),
       ]),
     ],
     drawn: (result) => current.select(result?.at),

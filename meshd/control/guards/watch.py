@@ -434,7 +434,7 @@ class ChangeGuards:
         elif changed and deps.settled() and not deps.source_problem():
             await self._end(guard, GuardState.REPLACED, f"a later change has replaced {first_names(changed)}")
         elif now > watch.ends + MAX_INTERRUPTION:
-            reason = "the control plane did not run until long after the end of the guard, so the change stays in force"
+            reason = "the control plane did not run until long after the end of the guard, so the change stays active"
             await self._end(guard, GuardState.FAILED if guard.failing_since else GuardState.UNCERTAIN, reason)
         elif guard.failing_since:
             await self._take_back(guard)

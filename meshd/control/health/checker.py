@@ -339,7 +339,7 @@ class Health:
             text = "the shared state cannot be used, so no certificate is issued or renewed"
             hint = "check that etcd has a quorum and free space, or that the API server responds, and that the control plane has access"
             yield from label(Check.SHARED_STATE, report(CONTROL, ERROR, text, (self.replica.problem,), hint))
-        text = "the roots of another trust domain cannot be fetched; the last ones stay in force"
+        text = "the roots of another trust domain cannot be fetched; the last ones stay in use"
         hint = "check its bundle endpoint, and spiffeBundleUrl in MeshConfig"
         problems = (each.message for each in self.domains.findings)
         yield from label(Check.TRUST_DOMAINS, report(CONTROL, WARNING, text, problems, hint))

@@ -74,7 +74,7 @@ class GatewayNames:
         try:
             self._known[name] = " ".join(sorted(await self._resolver.resolve(name)))
         except ConnectionLost as error:
-            effect = "its last addresses stay in force" if name in self._known else "proxies cannot use it until then"
+            effect = "its last addresses stay in use" if name in self._known else "proxies cannot use it until then"
             return Finding(
                 CANNOT_BE_READ,
                 Level.WARNING,

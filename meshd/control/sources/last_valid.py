@@ -261,7 +261,7 @@ class LastValidResourceStore:
         except (OSError, ConfigError) as error:
             if not self._problem:
                 log.warning(
-                    "the configuration that was in force before the restart cannot be read",
+                    "the configuration that was active before the restart cannot be read",
                     extra={"file": str(path), "error": str(error)},
                 )
             self._problem = f"the record of its last valid content in {path} is unreadable"
@@ -320,7 +320,7 @@ def parse_index(data: bytes | None) -> Versions:
         # Migration of data: a row may have a fourth position, which has no meaning.
         return {(Key(*map(str, key)), str(file)): _check_digest(digest) for key, file, digest, *_ in rows}
     except (ValueError, TypeError, RecursionError) as error:
-        raise ConfigError(f"the record of the resources in force is damaged: {error}") from error
+        raise ConfigError(f"the record of the active resources is damaged: {error}") from error
 
 
 def may_lose_versions(before: SourceSet, after: SourceSet) -> bool:

@@ -206,7 +206,7 @@ class FileReader:
         cause = f"{wait.changed_path} keeps changing"
         if state.last_scan.git_operation:
             cause = f"Git's {state.last_scan.git_operation} exists"
-        message = f"it is missing from its file, but stays in force for at most {MAX_WAIT:g} s, because {cause}"
+        message = f"it is missing from its file, but stays active for at most {MAX_WAIT:g} s, because {cause}"
         for key, file in sorted(state.overdue & self.kept(), key=str):
             findings.append(Finding(KEPT_WITHOUT_FILE, Level.ERROR, message, str(key), Origin(file)))
         return findings

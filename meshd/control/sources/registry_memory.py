@@ -80,7 +80,7 @@ class RegistryMemory:
         if not hidden_problem:
             return self._source_set()
         command = f"`meshd accept-loss {shlex.quote(self.name)}`"
-        return self._source_set(f"{hidden_problem}. The last instances stay in force, unless you run {command}")
+        return self._source_set(f"{hidden_problem}. The last instances stay in use, unless you run {command}")
 
     def accept_loss(self, hidden: Iterable[str]) -> bool:
         """Forget the lost and the hidden instances, and read everything again. Return False if there are none."""
@@ -126,7 +126,7 @@ class RegistryMemory:
             if all(service.is_uncertain for service in lost):
                 problem = "the registry's index has fallen, so its servers may have lost data"
             yield self._warning(
-                f"{problem}. The missing instances stay in force for {self.grace_period:.0f} s, "
+                f"{problem}. The missing instances stay in use for {self.grace_period:.0f} s, "
                 "until their agents have registered them again"
             )
 

@@ -67,7 +67,7 @@ class SourceStatus:
     def failure_effect(self) -> str:
         """The effect of a failure, for messages."""
         return (
-            f"its last {format_count(self.objects, 'resource stays', 'resources stay')} in force"
+            f"its last {format_count(self.objects, 'resource stays', 'resources stay')} active"
             if self.objects
             else "it has not published anything yet"
         )

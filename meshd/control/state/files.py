@@ -159,7 +159,7 @@ class StateDirectory(Generic[T]):
         else:
             self._read_files(paths)
         for path in self.errors.keys() - before.keys():
-            log.warning("%s; what was read before stays in force", self.errors[path])
+            log.warning("%s; what was read before stays in use", self.errors[path])
 
     def check_complete(self) -> None:
         """Raise UnreadableState unless the last ``refresh`` has read everything."""

@@ -221,7 +221,7 @@ STATE_FILES: Final = (
               "a version that was rolled back gets requests again, so stop its instances first"),
     # A guard must not take back a change that an operator has restored.
     StateFile("guards/*.json", _json(Guard), LOCAL, NOT_RESTORED, SKIP,
-              "its change stays in force without a guard", limit=MAX_GUARD_SIZE),
+              "its change stays active without a guard", limit=MAX_GUARD_SIZE),
     StateFile("last-good/*.json", json.loads, COPIED_IN_KUBERNETES, RESTORED, SKIP,
               "invalid resources lose their last valid versions", limit=last_valid.MAX_INDEX_SIZE),
     StateFile("store-versions.json", _json(SavedVersions), LOCAL, LEFT_OUT, SET_ASIDE),

@@ -289,7 +289,7 @@ class ChangeApi:
             raise ChangeNotPossible("no_version", [_already_rolled_back(history)])
         if not (request.version or request.force) and (names := self.changer.invalid_edits()):
             reason = (
-                f"the latest edit of {', '.join(names[:MAX_LISTED_ERRORS])} has an error and is not in force, "
+                f"the latest edit of {', '.join(names[:MAX_LISTED_ERRORS])} has an error and is not active, "
                 "so a rollback would undo the valid change before it: correct the error, "
                 f"or confirm this with `meshd rollback {history.changes[index].version}`"
             )
@@ -346,7 +346,7 @@ class ChangeApi:
             missing += (MissingPart(CONTROL_PLANE, (), f"it does not follow its store: {problem}", CHECK_HINT),)
         protection_errors, is_analyzed = await self._protection_errors() if response.done else ([], True)
         if not is_analyzed:
-            missing += (MissingPart(CONTROL_PLANE, (), "it has not analyzed the protections yet", CHECK_HINT),)
+            missing += (MissingPart(CONTROL_PLANE, (), "it has not analyzed the security policies yet", CHECK_HINT),)
         errors = list(dict.fromkeys((*self.changer.deps.errors(), *protection_errors)))
         # The kept resources must not hide the errors that keep them.
         errors.sort(key=lambda error: error.code in (KEPT_WITHOUT_FILE, HELD_BACK))

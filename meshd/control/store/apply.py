@@ -617,7 +617,7 @@ class ConfigurationChanger:
                     "the files anyway with --force"
                 )
                 raise ChangeNotPossible("not_kept", [reason])
-        message = "this definition stays in force instead of your change: correct its file, or remove it there"
+        message = "this definition stays active instead of your change: correct its file, or remove it there"
         return tuple(
             Finding(DEFINED_TWICE, Level.ERROR, message, str(each.key), each.origin)
             for each in deviations(plan, outcome)
@@ -682,7 +682,7 @@ class ConfigurationChanger:
         if await self._wait_settled():
             return ()
         log.warning("a change is written, but the store has not been read since")
-        message = f"the change is written, but may not be in force yet: it was not read back within {APPLY_TIMEOUT:g} s"
+        message = f"the change is written, but may not be active yet: it was not read back within {APPLY_TIMEOUT:g} s"
         return (Finding(NOT_CONFIRMED, Level.WARNING, message),)
 
     async def _write_texts(self, result: DryRunResult, options: ChangeOptions) -> None:

@@ -44,7 +44,7 @@ Digests = Mapping[str, str]
 
 MAX_RESPONSE_LENGTH: Final = 32 * MIB
 """The highest number of characters in one response."""
-INVALID_VERSION_NOTE: Final = "this version has errors and is not in force; the last valid version stays in force"
+INVALID_VERSION_NOTE: Final = "this version has errors and is not applied; the last valid version stays active"
 
 
 @attrs.frozen

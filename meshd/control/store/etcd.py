@@ -308,8 +308,8 @@ class EtcdStore:
         client = self._client
         if client is None:
             raise NotWritable(
-                "etcd does not respond, or has lost its data: nothing was changed, and the current configuration stays in "
-                "force. See the control plane's log for the reason"
+                "etcd does not respond, or has lost its data: nothing was changed, and the current configuration stays "
+                "active. See the control plane's log for the reason"
             )
         if any(self.shared.digests.get(name, "") != digest for name, digest in expected.items()):
             raise OutdatedChange(CONFLICT_MESSAGE)

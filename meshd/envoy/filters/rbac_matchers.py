@@ -233,6 +233,6 @@ def _header(name: str, matcher: Json | None) -> Json:
 def _equivalent_names(name: str) -> tuple[str, ...]:
     if len(re.split("[-_]", name)) > MAX_NAME_PARTS:
         raise ConfigError(
-            f"Envoy cannot deny all spellings of the header {name}: use a name with at most {MAX_NAME_PARTS} parts"
+            f"Envoy cannot deny all equivalent names of the header {name}: use a name with at most {MAX_NAME_PARTS} parts"
         )
     return equivalent_names(name)

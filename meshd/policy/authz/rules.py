@@ -623,7 +623,7 @@ class Rule:
         if self.literal is None or bool(self.literal().test(subject)) == bool(self.test(subject)):
             return ""
         return (
-            f"; {self.policy} also applies to other spellings and rewrites of a path:"
+            f"; {self.policy} also applies to the equivalent URLs and rewrites of a path:"
             ' to compare paths literally, give it the annotation meshd.dev/all-spellings: "false"'
         )
 

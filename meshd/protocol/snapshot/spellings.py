@@ -278,7 +278,7 @@ def describe_expression(match: StringMatch) -> str:
     body = match.value.removeprefix(_BEGINNING).removesuffix(_ENDING).replace(_SEPARATOR, "/")
     body = body.replace("(?:/.*)?", "/*").replace(".*", "*").replace("[^/]+", "{*}")
     path = re.sub(r"\(\?:[^)]*%(..)\)", lambda found: chr(int(found[1], 16)), body)
-    return f"any spelling of {path.encode('latin-1', 'replace').decode(errors='replace') or '/'!r}"
+    return f"any URL equivalent to {path.encode('latin-1', 'replace').decode(errors='replace') or '/'!r}"
 
 
 def _byte_expression(byte: int) -> str:

@@ -47,7 +47,7 @@ async def test_a_gateway_without_ports_names_its_labels() -> None:
     assert role.describe({"web": Address("127.0.0.1", 80)}) == {"listeners": "web=127.0.0.1:80"}
     assert role.describe({}) == {
         "listeners": "none",
-        "reason": "no Gateway in force has a selector for the labels of this gateway: istio=ingressgateway, tier=edge",
+        "reason": "no active Gateway has a selector for the labels of this gateway: istio=ingressgateway, tier=edge",
     }
 
 

@@ -125,4 +125,4 @@ async def test_the_error_at_the_start_names_only_the_unreadable_file(settings, t
     ):
         pass
     assert "login.yaml" in str(caught.value)
-    assert "held back" not in str(caught.value) + caplog.text
+    assert "not published yet" not in str(caught.value) + caplog.text

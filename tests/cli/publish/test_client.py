@@ -50,8 +50,8 @@ def test_only_a_site_without_https_gets_advice_about_acme(console: Console, caps
 @pytest.mark.parametrize(
     ("code", "origin", "summary"),
     [
-        ("MD0262", "Password edge/a", "is published, but requests can bypass a protection"),
-        ("MD0262", "Password edge/opened-by-the-site", "is published, but requests can bypass a protection"),
+        ("MD0262", "Password edge/a", "is published, but requests can bypass an access policy"),
+        ("MD0262", "Password edge/opened-by-the-site", "is published, but requests can bypass an access policy"),
         ("MD0262", "Password edge/other", "is published"),
         ("IST0106", "Password edge/a", "is published, but does not work yet"),
     ],

@@ -128,7 +128,7 @@ def test_a_new_route_waits_for_its_protection(process, step, texts):
     assert "blog" not in process.seen
     assert {"shop", "deny"} <= process.specs.keys()
     assert list(process.held) == ["blog"]
-    assert "is unreadable and may be a protection" in process.held["blog"]
+    assert "is unreadable and may be an access policy" in process.held["blog"]
     process.change(**dict.fromkeys(texts) | {"a": NEW + deny("new"), "deny": deny()})
     assert process.specs.keys() == {"shop", "deny", "blog", "new"}
     assert not process.held

@@ -65,7 +65,7 @@ def test_a_broken_form_never_replaces_a_good_one() -> None:
     assert hosts(merged) == {"a": "one", "b": "new"}
     assert codes(merged) == ["IST0106", "MD0008"]
     assert str(merged.findings[1]) == (
-        "f.yaml:5:1: info MD0008 VirtualService default/a: the last valid version stays in force until you correct this one"
+        "f.yaml:5:1: info MD0008 VirtualService default/a: the last valid version stays active until you correct this one"
     )
 
 

@@ -244,7 +244,7 @@ def test_what_cannot_be_used_is_refused_at_start_and_changes_nothing_later(tmp_p
     (tmp_path / "ca-crl.pem").write_text(text)
     assert not authority.reload()
     assert authority.bundle.revocations.strip() == good.strip()
-    assert "the last valid ones stay in force" in caplog.text
+    assert "the last valid ones stay in use" in caplog.text
 
 
 def test_a_file_with_fewer_lists_waits_for_its_writer(tmp_path):

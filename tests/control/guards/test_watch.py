@@ -327,7 +327,7 @@ async def test_a_guard_outlives_its_operator_and_a_restart(mesh: Mesh, open_site
     await mesh.control.restart()
     await mesh.sleep(5)
     state, reason = await site.state(guard)
-    assert (state, "the change stays in force" in reason) == ("uncertain", True)
+    assert (state, "the change stays active" in reason) == ("uncertain", True)
     await mesh.sleep(620)
     await mesh.control.restart()
     await mesh.sleep(5)

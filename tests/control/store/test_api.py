@@ -367,7 +367,7 @@ async def test_a_change_that_was_not_read_back_is_unknown(mesh: Mesh, open_shop:
         with pytest.raises(UnknownResult):
             show(response)
         output = " ".join("".join(capsys.readouterr()).split())
-        assert "may not be in force yet" in output
+        assert "may not be active yet" in output
         assert response.version not in output
 
 

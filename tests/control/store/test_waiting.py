@@ -260,7 +260,7 @@ async def test_a_failed_analysis_confirms_no_protection(mesh, open_shop, monkeyp
         await shop.apply(deny("reviews"))
         response = await wait(shop, 3)
     assert [(part.problem, part.is_certain) for part in response.missing] == [
-        ("it has not analyzed the protections yet", False)
+        ("it has not analyzed the security policies yet", False)
     ]
     assert expected_bugs()
     assert await succeeds(shop)

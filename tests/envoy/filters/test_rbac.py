@@ -155,7 +155,7 @@ def test_an_ambiguous_request_is_refused_by_every_form_of_a_rule(field, value, c
 
 
 def test_a_header_with_too_many_spellings_is_rejected():
-    with pytest.raises(ConfigError, match="all spellings"):
+    with pytest.raises(ConfigError, match="all equivalent names"):
         translate("DENY", rule_with("request.headers[x-a-b-c-d-e-f-g-h]", "b"))
 
 

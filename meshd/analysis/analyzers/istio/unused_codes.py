@@ -61,6 +61,6 @@ UNUSED_CODES: Final = (
         "PathSlipsThrough",
         Level.WARNING,
         "Requests can reach a denied path by writing it differently.",
-        unused_reason="A denied path includes its other spellings.",
+        unused_reason="A denied path includes its equivalent URLs.",
     ),
 )

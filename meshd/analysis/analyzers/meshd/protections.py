@@ -56,7 +56,7 @@ UNPROTECTED_WAY: Final = Code(
     OTHER_BYPASS,
     "UnprotectedWay",
     Level.WARNING,
-    "A security policy is in force, but another host name, route, gateway, workload or port serves the same requests "
+    "A security policy is active, but another host name, route, gateway, workload or port serves the same requests "
     "without one of its kind. In a running mesh, this is an error for a policy that decides about access.",
     "Widen the scope or the selector, or close the port. If the difference is intended, suppress the finding with an annotation.",
 )
@@ -99,7 +99,7 @@ SELECTOR_CODES: Final = (NO_WORKLOADS.code, SELECTS_NOTHING.code)
 FAILED_ANALYSIS: Final = Finding(
     NOT_ANALYZED,
     Level.WARNING,
-    "a bug in meshd ended the analysis of the protections, so their findings may be missing or out of date",
+    "a bug in meshd ended the analysis of the security policies, so their findings may be missing or out of date",
 )
 """Without it, a protection that was never checked would seem to work."""
 

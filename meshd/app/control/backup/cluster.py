@@ -130,7 +130,7 @@ class ClusterConfiguration:
             key.kind for key in in_force if is_of_mesh(key.group) and (key.group, key.kind) not in resources
         }:
             raise ConfigError(
-                f"the cluster has lost the CRDs of {first_names(sorted(missing))}, and so resources that are in force: "
+                f"the cluster has lost the CRDs of {first_names(sorted(missing))}, and with them active resources: "
                 "install the chart, and restore them from an earlier backup"
             )
 

@@ -100,7 +100,7 @@ class SecretClient:
         """Remove the keys of an earlier process with the same name."""
         # Lasting keys, such as that of the CA, have the empty lease.
         if not self.holder:
-            raise ServiceError(self.place, "has no lease for a control plane without a name", temporary=True)
+            raise ServiceError(self.place, "has no Lease for a control plane without a name", temporary=True)
         if keys := [key for key, entry in (await self._read()).head.items() if entry.lease == self.holder]:
             await self.change((), {}, keys)
         return self.holder

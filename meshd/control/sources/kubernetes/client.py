@@ -529,7 +529,7 @@ class ResourceWatcher:
             return
         if not self.server.serves or (self._never_listed and self.resource.is_needed):
             raise error
-        if self.objects.set_problem(self.resource, f"{error}. The last known {self.resource} stay in force"):
+        if self.objects.set_problem(self.resource, f"{error}. The last known {self.resource} stay in use"):
             self.on_change()
         self.known.set()
 
@@ -559,5 +559,5 @@ class ResourceWatcher:
     def _too_many_error(self) -> TooManyObjectsError:
         return TooManyObjectsError(
             str(self.resource),
-            f"has more than {MAX_OBJECTS_PER_TYPE} objects, which is the limit; the last known objects stay in force",
+            f"has more than {MAX_OBJECTS_PER_TYPE} objects, which is the limit; the last known objects stay in use",
         )

@@ -154,7 +154,7 @@ class PublishedSites:
             known = self._served.union(claim.location for claim in self.claims if claim.first_used_at < hold.since)
             for label in labels:
                 if label.location not in known and (hold.namespaces is None or label.namespace in hold.namespaces):
-                    causes[label.location] = f"this new route is held back, because {hold.cause}"
+                    causes[label.location] = f"this new route is not published yet, because {hold.cause}"
         self.findings = tuple(
             Finding(HELD_BACK, Level.ERROR, message, location, Origin(HOST_LABEL_FILE))
             for location, message in sorted(causes.items())

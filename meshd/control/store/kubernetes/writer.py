@@ -484,7 +484,7 @@ def _finalizer_findings(step: Step, existing: Value) -> tuple[Finding, ...]:
     """The server confirms the deletion of an object with finalizers, but keeps the object."""
     if not (finalizers := existing["metadata"].get("finalizers")):
         return ()
-    message = f"the resource stays in force until its finalizers are removed: {', '.join(finalizers)}"
+    message = f"the resource stays active until its finalizers are removed: {', '.join(finalizers)}"
     return (Finding(WARNED, Level.ERROR, message, str(step.key), Origin(step.name)),)
 
 

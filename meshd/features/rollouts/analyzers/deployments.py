@@ -35,7 +35,7 @@ CANNOT_CREATE_PODS: Final = Code(
     "MD0296",
     "ReleaseWithoutPods",
     Level.WARNING,
-    "Kubernetes cannot create the pods of the wanted version, for example because a quota is full.",
+    "Kubernetes cannot create the pods of the desired version, for example because a quota is full.",
     "Remove the cause that the message names. The release then continues.",
 )
 DEPLOYMENT: Final = "Deployment"
@@ -79,13 +79,13 @@ def controller_problems(
     for controller in controllers:
         subject = f"the {controller.kind} {controller.name}"
         if controller.kind != DEPLOYMENT:
-            reason = f"an update of {subject} is neither held nor rolled back, even if all its calls fail"
+            reason = f"an update of {subject} is neither paused nor rolled back, even if all its calls fail"
             yield CANNOT_HOLD.problem(("spec",), f"{reason}: use a Deployment, or remove the Rollout")
         elif not controller.has_sidecar:
             reason = f"the pods of {subject} have no sidecar, so its update completes even if the new version fails"
             yield CANNOT_HOLD.problem(("spec",), f"{reason}: enable sidecar injection, and restart it")
         elif not _keeps_an_old_pod(controller.spec):
-            reason = f"{subject} removes all old pods before a new one is ready, so no version is judged"
+            reason = f"{subject} removes all old pods before a new one is ready, so no version is evaluated"
             yield REMOVES_OLD_PODS.problem(("spec",), f"{reason}: use `RollingUpdate` with `maxUnavailable: 0`")
         elif not can_hold(rollout, controller):
             reason = f"{subject} waits for `minReadySeconds`, so a second update can delete the pods that serve"

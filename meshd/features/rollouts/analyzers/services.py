@@ -40,7 +40,7 @@ CANNOT_MEASURE: Final = Code(
     "MD0212",
     "RolloutCannotMeasure",
     Level.WARNING,
-    "The service of a Rollout has no HTTP or gRPC port, so a version is judged only by whether it responds to new connections.",
+    "The service of a Rollout has no HTTP or gRPC port, so a version is evaluated only by whether it responds to new connections.",
     "Declare the protocol of the port, or end each release with `meshd rollout promote` or `meshd rollout abort`.",
 )
 BYPASSED: Final = Code(

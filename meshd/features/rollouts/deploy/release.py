@@ -451,7 +451,7 @@ class Release:
         if not self.options.probes and observation.ready(observation.new):
             hint += ", or send requests with --probe /PATH"
         if self.options.timeout and observation.row is not None and observation.row.needs_probes:
-            hint += "; without --timeout, a version that cannot be judged goes on"
+            hint += "; without --timeout, a version that cannot be evaluated goes on"
         limit = _format_limit(self._timeout)
         return Failure(f"there was no verdict within {limit} ({wait.reason}): {hint}")
 

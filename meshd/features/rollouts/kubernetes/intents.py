@@ -24,7 +24,7 @@ from meshd.features.rollouts.releases.status import RolloutSummary
 from meshd.protocol.messages.builds import build_key
 
 _FORBIDDEN = (
-    "no update is held, because the control plane may not read Deployments: "
+    "no update waits for its Rollout, because the control plane may not read Deployments: "
     'grant "list" and "watch" on deployments and replicasets to its service account'
 )
 

@@ -152,7 +152,10 @@ class RolloutReporter:
                 await self.server.exchange("POST", collection_path("v1", instance.namespace, "events"), event)
             except ServiceError as error:
                 # The status reports a missing permission.
-                log.debug("a held pod cannot get its Event", extra={"object": instance.title, "error": str(error)})
+                log.debug(
+                    "a pod that a Rollout keeps unready cannot get its Event",
+                    extra={"object": instance.title, "error": str(error)},
+                )
                 report.explained[key] = now - EVENT_INTERVAL + RESYNC_INTERVAL
 
     async def _update(self, report: _Report, summary: RolloutSummary, findings: Sequence[Finding]) -> None:

@@ -362,7 +362,7 @@ class Progress:
     def complete_return(self, version: str, capacity: int, now: float) -> Progress:
         """Return the state in which an earlier version is stable again. No verdict brings back the one that it replaces."""
         assert self.stable is not None
-        result = Stable(RETURNED, "a return is not judged")
+        result = Stable(RETURNED, "a return is not evaluated")
         progress = self.replace_stable(version, result, now, standby=False)
         inactive = tuple(attrs.evolve(inactive, standby=False) for inactive in progress.inactive)
         state = Replacing(self.stable, version, now, result, capacity=capacity)
@@ -402,5 +402,5 @@ def _describe_result(result: Result, stable: str) -> str:
         case Failed(version):
             return f"{version_name(version)} was rolled back to {stable}: {result.reason}"
         case Unjudged():
-            return f"{stable} has replaced the stable version, and was not judged: {result.reason}"
+            return f"{stable} has replaced the stable version, and was not evaluated: {result.reason}"
     return f"{stable} is stable again: {result.reason}" if result.reason else f"{stable} is stable"

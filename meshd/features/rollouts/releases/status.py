@@ -136,7 +136,9 @@ def with_calls(row: RolloutRow, recent: Sample, direct: Sample) -> RolloutRow:
         row = attrs.evolve(row, failing=f"{percent(calls.error_rate)} of its last {calls.requests:.0f} requests failed")
     if direct.requests < MIN_DIRECT_CALLS:
         return row
-    row = attrs.evolve(row, blind="all requests come from callers without a sidecar, so it cannot judge a new version")
+    row = attrs.evolve(
+        row, blind="all requests come from callers without a sidecar, so it cannot evaluate a new version"
+    )
     if row.warning:
         return row
     return attrs.evolve(
@@ -203,7 +205,7 @@ def with_portless(row: RolloutRow, owners: Collection[str]) -> RolloutRow:
         return row
     names = first_names(sorted(owners))
     return attrs.evolve(
-        row, message=f"{row.message}; the pods of {names} have no port of the service, and are not held"
+        row, message=f"{row.message}; the pods of {names} have no port of the service, and do not wait for the Rollout"
     )
 
 

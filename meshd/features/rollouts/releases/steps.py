@@ -145,7 +145,7 @@ def _objection(progress: Progress, facts: Facts, limits: Limits, *, is_late: boo
         return sign
     if progress.doubt.requests:
         missing = _missing_good_requests(progress.doubt, facts)
-        return f"waiting for {missing} more good requests, because it was worse earlier, or before its restart"
+        return f"waiting for {missing} more successful requests, because it was worse earlier, or before its restart"
     # A single failure can be chance, and everybody can cause a 4xx status, so these delay only until the time limit.
     if not is_late and exceeds_bound(facts.evidence.real, limits, lambda each: each.bad):
         calls = facts.evidence.real.all_calls.total

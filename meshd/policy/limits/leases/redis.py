@@ -219,7 +219,7 @@ class RedisLeaseStore:
             case (int(granted), int(left), int(lasts), int(wait), int(part), int(holders), int(pace), int(now)):
                 self._clock_offset = now / 1000 - self._wall_clock()
                 return Lease(granted, left, lasts / 1000, wait / 1000, part / SHARE_SCALE, holders, pace / 1000)
-        raise LeaseStoreError(f"{self._client.server} sent an invalid lease")
+        raise LeaseStoreError(f"{self._client.server} sent an invalid share of a limit")
 
 
 def _keys(allowance: Allowance, report: LeaseReport) -> tuple[str, str]:

@@ -208,7 +208,7 @@ async def test_a_silent_cluster_keeps_what_it_had_and_holds_nobody_up(
     assert control.supervisor.status[WEST].state is State.FAILING
     (finding,) = control.supervisor.findings
     assert "did not respond" in finding.message
-    assert finding.message.endswith("its last 7 resources stay in force")
+    assert finding.message.endswith("its last 7 resources stay active")
     assert control.seen() == [("10.0.0.7", 9080), GATEWAY]
 
 

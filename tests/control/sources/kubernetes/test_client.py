@@ -80,7 +80,7 @@ async def test_a_type_that_becomes_unreadable_stays_and_stops_no_other(
         cluster.server.put("VirtualService", name)
         await trio.sleep(0.1)
         assert cluster.names == {*routes("a", *"bcd"[: "bcd".index(name) + 1]), SECRET}
-    assert "The last known secrets stay in force" in cluster.state[1]
+    assert "The last known secrets stay in use" in cluster.state[1]
     assert cluster.status.failures == 0
 
 

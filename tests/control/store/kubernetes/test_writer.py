@@ -273,7 +273,7 @@ async def _with_finalizer(cluster: Cluster, store: ClusterStore) -> None:
     assert cluster.do("GET", f"{GROUP}/shop", None)["metadata"]["deletionTimestamp"]
     (error,) = content(deletion)
     assert deletion.found[0].level.name == "ERROR", "only --force deletes it"
-    assert error.endswith("stays in force until its finalizers are removed: example.com/dns")
+    assert error.endswith("stays active until its finalizers are removed: example.com/dns")
 
 
 def _define(real: RealCluster) -> None:

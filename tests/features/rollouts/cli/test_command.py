@@ -17,7 +17,7 @@ RUNNING = attrs.evolve(OLD, phase="progressing", canary="v2", percent=10, since=
 PROMOTED = attrs.evolve(OLD, stable="v2", since=2.0)
 FAILED = attrs.evolve(OLD, phase="failed", canary="v2", inactive=(InactiveVersion("v2", "it failed", True),))
 REPLACED = attrs.evolve(RUNNING, canary="v3", inactive=(InactiveVersion("v2", "v3 has replaced it"),))
-UNJUDGED = attrs.evolve(OLD, phase="unjudged", stable="v2", message="v2 was not judged")
+UNJUDGED = attrs.evolve(OLD, phase="unjudged", stable="v2", message="v2 was not evaluated")
 HELD = attrs.evolve(OLD, phase="held", canary="v2")
 UNREADY = attrs.evolve(OLD, unready=("v2",))
 DOWN = StartError("the control plane does not respond")
@@ -52,7 +52,7 @@ def wait(states, version=None, timeout=math.inf):
         ([UNREADY] * 99 + [RUNNING, PROMOTED], None, ""),
         ([HELD, REPLACED], None, "v2 gets no requests: v3 has replaced it"),
         ([UNJUDGED, attrs.evolve(UNJUDGED, cause="serving")], "v2", ""),
-        ([UNJUDGED, attrs.evolve(UNJUDGED, cause="errors")], "v2", "v2 was not judged"),
+        ([UNJUDGED, attrs.evolve(UNJUDGED, cause="errors")], "v2", "v2 was not evaluated"),
         ([MeshdError("there is no Rollout"), OLD, PROMOTED], "v2", ""),
     ],
 )

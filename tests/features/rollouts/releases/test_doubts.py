@@ -208,7 +208,7 @@ def test_a_restart_of_a_failed_version_needs_good_requests(is_restart, restarts)
         serve(deployment, 30, 0)
     deployment.restart_control_plane()
     assert serve(deployment, 900, 0)[:2] == ("progressing", "v1")
-    assert "30 more good requests" in deployment.waiting
+    assert "30 more successful requests" in deployment.waiting
     assert serve(deployment, 300, 20)[1] == tag
     tag = deployment.restart()
     assert serve(deployment, 90, 0)[:2] == ("unjudged", tag)

@@ -331,7 +331,7 @@ async def test_a_worker_with_the_labels_of_the_service_is_not_held(tmp_path, aut
     cluster.add("c", "1.1", ready=False, owner="worker")
     row = await cluster.run()
     assert (cluster.is_withheld("b"), cluster.is_withheld("c")) == (True, False)
-    assert row.message.endswith("the pods of worker have no port of the service, and are not held")
+    assert row.message.endswith("the pods of worker have no port of the service, and do not wait for the Rollout")
 
 
 async def test_the_rollback_of_a_deployment_gets_requests_at_once(cluster, autojump_clock):
@@ -342,7 +342,7 @@ async def test_the_rollback_of_a_deployment_gets_requests_at_once(cluster, autoj
     del cluster.pods["a"]
     await cluster.run()
     cluster.add("a", "1.0")
-    assert (await cluster.run()).message == "1.0 is stable again: a return is not judged"
+    assert (await cluster.run()).message == "1.0 is stable again: a return is not evaluated"
 
 
 async def test_a_withheld_version_can_be_retried(cluster, autojump_clock):

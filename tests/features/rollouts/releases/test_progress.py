@@ -192,7 +192,7 @@ def test_the_latest_build_or_the_highest_label_is_released(has_labels, canary):
         (Undecided(), "the stable version is not known yet"),
         (Replacing("v0", "v1", 0, Promoted("", "why"), 100), "v1 was promoted: why"),
         (Failed("v2", "", "why"), "v2 was rolled back to v1: why"),
-        (Unjudged("", "why"), "v1 has replaced the stable version, and was not judged: why"),
+        (Unjudged("", "why"), "v1 has replaced the stable version, and was not evaluated: why"),
         (Stable("", "why"), "v1 is stable again: why"),
     ],
 )

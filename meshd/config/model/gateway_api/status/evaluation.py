@@ -175,7 +175,7 @@ def accepted_condition(listeners: Iterable[GatewayListener], route: Document, pa
     """The condition of a route for one parent. It is accepted if any listener of the parent accepts it."""
     reason = min((not_attached_reason(listener, route, parent) for listener in listeners), key=REASON_ORDER.index)
     if not reason:
-        return Condition("Accepted", "Accepted", "the route is in force")
+        return Condition("Accepted", "Accepted", "the route is active")
     return rejected_condition(reason, MESSAGES[reason].format(kind=route.kind, namespace=route.namespace))
 
 
