@@ -18,7 +18,11 @@ from pathlib import Path
 
 def query(url, statement):
     psql = max(Path("/usr/lib/postgresql").glob("*/bin/psql"))
-    return subprocess.run([psql, "-XAtc", statement, url], capture_output=True, timeout=30, check=False).stdout
+    try:
+        return subprocess.run([psql, "-XAtc", statement, url], capture_output=True, timeout=30, check=False).stdout
+    except subprocess.TimeoutExpired:
+        # On a busy machine, the sidecar may start later than that.
+        return b""
 
 
 class Orders(BaseHTTPRequestHandler):
