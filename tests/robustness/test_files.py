@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections import Counter
-from contextlib import closing
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
 from pathlib import Path
 
 import pytest
@@ -59,34 +60,49 @@ async def restore_all(folder: Path) -> None:
         await Restore(backup, installation, options, deps).run()
 
 
-def work_of_commands(folder: Path, count: int, namespace: str) -> Counter:
+@contextmanager
+def running_control(folder: Path, count: int, namespace: str) -> Iterator[Control]:
     (folder / "store").mkdir(parents=True)
     for each in services(count, 80, namespace):
         (folder / "store" / each.name).write_text(each.text)
+    with closing(Control(folder / "store", folder / "state", is_virtual=True)) as control:
+        control.call(control.start)
+        yield control
+        control.call(control.stop)
 
+
+def work_of_changes(folder: Path, count: int, namespace: str) -> Counter:
     async def run() -> Counter:
-        await control.start()
         with counting_work() as work:
             await change_all(control, count, namespace)
-        await control.stop()
         return work
 
-    with closing(Control(folder / "store", folder / "state", is_virtual=True)) as control:
-        changes = control.call(run)
+    with running_control(folder, count, namespace) as control:
+        return control.call(run)
+
+
+def work_of_restores(folder: Path, count: int, namespace: str) -> Counter:
+    with running_control(folder, count, namespace) as control:
+        control.call(trio.sleep, 10)
+    assert len(list(folder.glob("state/history/texts/*"))) == count
     with counting_work() as work:
         trio.run(restore_all, folder)
-    return changes + work
+    return work
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("namespace", ["shop", pytest.param("n{}", marks=pytest.mark.long)])
-def test_commands_grow_with_the_files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, namespace: str) -> None:
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("namespace", ["shop", "n{}"])
+@pytest.mark.parametrize("work_of", [work_of_restores, work_of_changes])
+def test_commands_grow_with_the_files(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, work_of: Callable[..., Counter], namespace: str
+) -> None:
     monkeypatch.setattr("meshd.app.control.stores.make_watcher", lambda _: ManualWatcher())
     flushed, flushes = record_flushes(monkeypatch), {}
 
     def measure(count: int) -> Counter:
         flushed.clear()
-        work = work_of_commands(tmp_path / str(count), count, namespace)
+        work = work_of(tmp_path / str(count), count, namespace)
         flushes[count] = sum(isinstance(each, bytes) for each in flushed)
         return work
 

@@ -8,33 +8,24 @@ from datetime import UTC, datetime
 import attrs
 import pytest
 
-from meshd.analysis.analyzers.context import AnalyzerContext
 from meshd.analysis.analyzers.groups import document_order
 from meshd.analysis.analyzers.incremental import IncrementalAnalysis
-from meshd.analysis.analyzers.registry import run
-from meshd.app.envoy.translation import SecretTranslator, SnapshotTranslator
 from meshd.certs.tls import served
-from meshd.config.compiler.snapshot import compile_snapshot
-from meshd.config.documents.merge import apply_source_set, combine_sources
-from meshd.config.documents.source import SourceSet, read_entries
+from meshd.config.documents.source import read_entries
 from meshd.config.extensions.registry import KINDS
 from meshd.config.kinds.fields import Map
 from meshd.config.kinds.kubernetes import Secret
 from meshd.config.kinds.registry import FOREIGN_KINDS
-from meshd.config.model.gateway_api.status.evaluation import resource_statuses
-from meshd.config.model.mesh import MeshBuilder
 from meshd.config.model.secrets import find_secret
 from meshd.config.yaml.loader import Loader
-from meshd.envoy.context import EnvoyLimits, EnvoySockets
 from meshd.protocol.messages.proxy import MAX_SECRET_SIZE
-from meshd.protocol.snapshot.decoder import decode
-from meshd.protocol.snapshot.encoder import encode
 from tests.support.builders.documents import documents
 from tests.support.builders.large_mesh import SCOPES
 from tests.support.builders.many import CASES
 from tests.support.counting import counting_lines
 from tests.support.features import needs_all_features
 from tests.support.mesh.engine import RunningProxy
+from tests.support.mesh.start import start
 
 COUNT = 24
 
@@ -42,22 +33,11 @@ COUNT = 24
 async def lines_of_a_start(nursery, name, count):
     """From the files to a proxy, and to its Envoy."""
     case = CASES[name]
-    text, now = "".join(case.texts(count, 9000)), datetime.now(UTC)
+    text = "".join(case.texts(count, 9000))
     scope = attrs.evolve(SCOPES[case.gateway], namespace="istio-system" if case.gateway else "default")
     proxy = await RunningProxy.start(nursery)
     with counting_lines() as lines:
-        sources = SourceSet("files", read_entries(Loader(), text, "mesh.yaml"))
-        merged = combine_sources([apply_source_set({}, sources)]).documents
-        mesh = MeshBuilder().build(merged)
-        IncrementalAnalysis().update(merged, now, mesh)
-        run(AnalyzerContext.of(merged, now=now))
-        resource_statuses(merged, mesh, {})
-        sent = encode(compile_snapshot(mesh, scope))
-        snapshot = decode(sent.manifest, sent.parts.__getitem__)
-        proxy.apply(snapshot)
-        translator = SnapshotTranslator(EnvoySockets("/run"), EnvoyLimits(), "")
-        resources = translator.translate(snapshot, proxy.engine.addresses, None, isolate=True)
-        SecretTranslator().translate(resources.secrets, None, {})
+        ((snapshot, translator),) = start(read_entries(Loader(), text, "mesh.yaml"), {scope: proxy})
     assert not (translator.isolation.errors and name.startswith("certificates-")), "Envoy supports these kinds"
     assert snapshot.listeners
     return lines

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
 from meshd.certs.jwt.tokens import BadToken
+from meshd.grouping import grouped
 from meshd.net.http.headers import RequestHead
 from meshd.protocol.snapshot.filters import TokenRule
 
@@ -82,9 +83,9 @@ def token_locations(rules: Sequence[tuple[TokenRule, Any]]) -> tuple[TokenLocati
         if location is None:
             location = locations[key] = TokenLocation(name, prefix, _KINDS[kind])
         location.rules.append(rules[index][1])
+    prefixes = grouped(((key.kind, key.name), key.prefix) for key in locations)
     for (kind, name, prefix), location in locations.items():
-        prefixes = (key.prefix for key in locations if (key.kind, key.name) == (kind, name))
-        longer = [each for each in prefixes if each != prefix and each.startswith(prefix)]
+        longer = [each for each in prefixes[kind, name] if each != prefix and each.startswith(prefix)]
         location.longer_prefixes = tuple(each.lower().encode() for each in longer)
     return tuple(locations[key] for key in sorted(locations))
 

@@ -132,7 +132,7 @@ def _merges_with(rule: NamedResource[DestinationRule], chosen: NamedResource[Des
 
 
 def _export_set(rule: NamedResource[DestinationRule]) -> frozenset[str]:
-    return frozenset(rule.export_to or ("*",))
+    return rule.exported or frozenset({"*"})
 
 
 def gateways_of(rule: NamedResource[VirtualService]) -> tuple[str, ...]:
