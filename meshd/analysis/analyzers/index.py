@@ -183,6 +183,7 @@ class HostIndex:
         """The hosts of ``documents`` with a key in ``invalid`` exist, although the mesh does not have them."""
         self._resources, self._invalid = resources, invalid
         self.mesh = resources.mesh
+        self._named_rules: dict[int, NamedResource[DestinationRule]] = {}
         hosts = set(known_hosts)
         for document in (each for each in documents if invalid and each.key in invalid):
             if isinstance(document.resource, KubernetesService):
@@ -287,8 +288,14 @@ class HostIndex:
             for each in index.get((namespace, key))
         )
         usable = sorted((each for each in candidates if each.key not in self._invalid), key=attrgetter("age_key"))
-        rules = (named_resource(each, config.defaultDestinationRuleExportTo) for each in usable)
+        rules = (self._named_rule(each, config.defaultDestinationRuleExportTo) for each in usable)
         return DestinationRules(self.mesh, rules).find(service, viewer, labels)
+
+    def _named_rule(self, document: Document, export_to: tuple[str, ...]) -> NamedResource[DestinationRule]:
+        """One object for all viewers, so that its set of namespaces is created once."""
+        if id(document) not in self._named_rules:
+            self._named_rules[id(document)] = named_resource(document, export_to)
+        return self._named_rules[id(document)]
 
 
 EVERYWHERE = "*"

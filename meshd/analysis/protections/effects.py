@@ -176,7 +176,7 @@ class Effect:
         """The proxy's test of the host, the port, the method and the path."""
         return self._compile(AuthorizationRule(operations=self.rule.operations))
 
-    @property
+    @cached_property
     def operation_keys(self) -> Keys:
         """The values by which an index finds the requests of ``matches_operation``."""
         return compile_rule(

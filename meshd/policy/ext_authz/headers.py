@@ -68,9 +68,10 @@ def forged_pattern(specification: ExternalAuthorization) -> str:
     if not specification.resource:
         checked = checked_headers(specification)
         patterns.append(underscored_pattern(checked))
-        patterns += [_any_separator(name) for name in reserved_names(names) if name not in checked]
+        kept = {*_KEPT_HEADERS, *checked}
+        patterns += [_any_separator(name) for name in reserved_names(names) if name not in kept]
         wildcards = (match for match in specification.upstream_headers if match.kind is not MatchKind.EXACT)
-        patterns += [_wildcard_pattern(match, {*_KEPT_HEADERS, *checked}) for match in wildcards]
+        patterns += [_wildcard_pattern(match, kept) for match in wildcards]
     return "|".join(filter(None, patterns))
 
 

@@ -87,10 +87,11 @@ class Example:
     def surroundings(self, size: int) -> str:
         """The other resources of the mesh, including those that the items name."""
         common = TABLES["services"] + TABLES["api_gateways" if self.kind.group == GATEWAY_API else "gateways"]
-        named = (numbered(each, n) for word, each in TABLES["named"].items() for n in self.numbers(word, size))
-        subsets = [{"name": f"sub{n}", "labels": {"app": "web"}} for n in self.numbers("sub", size)]
-        rules = [manifest("DestinationRule", "subsets", {"host": "web", "subsets": subsets})] if subsets else []
-        return _documents([*common, *named, *rules, *TABLES["users"].get(self.kind.name, ())])
+        named = [numbered(each, n) for word, each in TABLES["named"].items() for n in self.numbers(word, size)]
+        for word, each in TABLES["named_items"].items():
+            if items := [numbered(each["item"], n) for n in self.numbers(word, size)]:
+                named.append(manifest(each["kind"], word, each["spec"] | {each["list"]: items}))
+        return _documents([*common, *named, *TABLES["users"].get(self.kind.name, ())])
 
 
 def _at(value: Any, path: Steps) -> Any:

@@ -51,14 +51,14 @@ named:
     kind: Gateway
     metadata: {name: api$n}
     spec: {gatewayClassName: meshd, listeners: [{name: http, port: 84, protocol: HTTP, hostname: "*.test"}]}
-  public:
-    apiVersion: security.istio.io/v1
-    kind: AuthorizationPolicy
-    metadata: {name: public$n}
-    spec: {rules: [{to: [{operation: {paths: [/open$n]}}]}]}
   ns: {apiVersion: v1, kind: Namespace, metadata: {name: ns$n}}
   check: {apiVersion: config.istio.io/v1alpha2, kind: checknothing, metadata: {name: check$n}, spec: {}}
   deny: {apiVersion: config.istio.io/v1alpha2, kind: denier, metadata: {name: deny$n}, spec: {status: {code: 7}}}
+
+# The same, but the item gets an item in the list of one resource.
+named_items:
+  sub: {kind: DestinationRule, list: subsets, item: {name: sub$n, labels: {app: web}}, spec: {host: web}}
+  public: {kind: AuthorizationPolicy, list: rules, item: {to: [{operation: {paths: [/open$n]}}]}, spec: {}}
 
 # Without these, a resource of the kind has no effect on a proxy.
 users:

@@ -308,7 +308,7 @@ def _check_subset_visibility(
     if not context.hosts.has_subset(host, target.subset):
         return
     for viewer in client_namespaces(context, document, path):
-        rules = _visible_rules(context, host, viewer)
+        rules = context.derived(_visible_rules, host, viewer)
         if (
             rules is None
             or any(target.subset in subsets for _, subsets in rules)

@@ -19,6 +19,7 @@ import hashlib
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from enum import StrEnum
+from functools import cached_property
 from typing import Final
 
 import attrs
@@ -293,11 +294,23 @@ class Service:
 
     def addresses_at(self, port: int) -> tuple[str, ...]:
         """The addresses of a port; "" means any address."""
-        return dict(self.port_addresses).get(port, self.addresses or (NO_ADDRESS,))
+        default = self.addresses or (NO_ADDRESS,)
+        return self._addresses_by_port.get(port, default) if self.port_addresses else default
 
     def port(self, number: int) -> Port | None:
         """The port of this number."""
-        return next((port for port in self.ports if port.number == number), None)
+        if len(self.ports) == 1:
+            # An index for each service of a large mesh would only need memory.
+            return self.ports[0] if self.ports[0].number == number else None
+        return self._ports_by_number.get(number)
+
+    @cached_property
+    def _ports_by_number(self) -> dict[int, Port]:
+        return {port.number: port for port in reversed(self.ports)}
+
+    @cached_property
+    def _addresses_by_port(self) -> dict[int, tuple[str, ...]]:
+        return dict(self.port_addresses)
 
     @property
     def is_balanced(self) -> bool:
@@ -493,9 +506,10 @@ def merge_services_by_visibility(services: Iterable[Service]) -> tuple[Service, 
 def _merge_per_viewer(services: tuple[Service, ...]) -> Iterator[Service]:
     owner = services[0].namespace
     namespaces = (owner if entry == "." else entry for each in services for entry in each.export_to)
+    exports = [(each, set(each.export_to)) for each in services]
     for viewer in (*dict.fromkeys(entry for entry in namespaces if entry not in {"*", "~"}), "*"):
         # No namespace has the name "*": it stands for namespaces that only see declarations for all.
-        seen = tuple(each for each in services if is_visible(each.export_to, owner, viewer))
+        seen = tuple(each for each, export_to in exports if is_visible(export_to, owner, viewer))
         if seen:
             yield attrs.evolve(merge_declarations(seen), export_to=(viewer,))
 
