@@ -61,7 +61,7 @@ async def work_of_a_start(example: Example, size: int) -> Counter:
     async with trio.open_nursery() as nursery:
         proxies = {scope: await RunningProxy.start(nursery) for scope in scopes}
         with counting_work() as work:
-            start((*others, *read_entries(LOADER, text, "grown.yaml")), proxies)
+            start((*others, *read_entries(LOADER, text, "grown.yaml")), proxies, protections=True)
         nursery.cancel_scope.cancel()
     return work
 

@@ -24,15 +24,19 @@ from tests.support.mesh.engine import RunningProxy
 
 
 def start(
-    entries: Sequence[Entry], proxies: Mapping[ProxyAttributes, RunningProxy]
+    entries: Sequence[Entry], proxies: Mapping[ProxyAttributes, RunningProxy], *, protections: bool = False
 ) -> list[tuple[Snapshot, SnapshotTranslator]]:
-    """Analyze the resources, and configure each proxy and its Envoy."""
+    """Analyze the resources, and configure each proxy and its Envoy.
+
+    ``protections`` adds the checks that compare each policy of a proxy with the others.
+    """
     now = datetime.now(UTC)
     documents = combine_sources([apply_source_set({}, SourceSet("files", entries))]).documents
     mesh = MeshBuilder().build(documents)
     IncrementalAnalysis().update(documents, now, mesh)
     run(AnalyzerContext.of(documents, now=now))
-    next_report(None, tuple(documents), mesh, tuple(proxies))
+    if protections:
+        next_report(None, tuple(documents), mesh, tuple(proxies))
     resource_statuses(documents, mesh, {})
     results = []
     for scope, proxy in proxies.items():
