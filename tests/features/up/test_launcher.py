@@ -284,7 +284,7 @@ def test_two_checkouts_run_side_by_side(tmp_path):
     with running(tmp_path / "one", "up") as one, running(tmp_path / "other", "up") as other:
         assert [call(up, "web")[1].split()[0] for up in (one, other)] == ["one", "other"]
         code, text = one.run_meshd("up")
-        assert (code, f"`kill {one.process.pid}`" in text) == (78, True)
+        assert (code, "`meshd down`" in text) == (78, True)
         assert (one.stop(), other.stop()) == (0, 0)
 
 
