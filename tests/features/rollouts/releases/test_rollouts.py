@@ -58,7 +58,7 @@ async def test_a_failed_deployment_is_shown_until_the_next_release(mesh):
     metrics = RolloutMetrics(registry)
     shop = await Shop.open(mesh, LONG)
     await shop.control.command(RolloutRequest("report_failure", "shop", reason="v2 has exited"), "anna")
-    assert (shop.row.message, is_exported()) == ("v1 is stable; v2 has exited", True)
+    assert (shop.row.message, is_exported()) == ("v2 has exited; v1 is stable", True)
     await shop.start("v2")
     assert (shop.row.phase, is_exported()) == ("progressing", False)
 
