@@ -23,8 +23,7 @@ USUAL_WORDS = {
 }
 # A word that is part of a path, an anchor or a name is not prose.
 TERM = re.compile(rf"(?<![\w#/.`-])(?:{'|'.join(f'({term})' for term in USUAL_WORDS)})(?![\w/`-])", re.IGNORECASE)
-PENDING = {"state", "compose", "control-api", "results", "waiting", "instances", "protection-warnings", "http-messages"}
-MANUAL = [page for page in USER_PAGES if page.parent.name != "develop" and page.stem not in PENDING]
+MANUAL = [page for page in USER_PAGES if page.parent.name != "develop"]
 
 
 def advice(text: str) -> list[str]:
