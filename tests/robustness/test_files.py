@@ -24,7 +24,7 @@ from meshd.protocol.messages.operator import (
 )
 from tests.support.builders.resources import resource
 from tests.support.counting import counting_work, faster_than_input
-from tests.support.fakes.disk import record_flushes
+from tests.support.fakes.disk import record_flushes, record_listings
 from tests.support.fakes.process import memory_dependencies
 from tests.support.mesh.stepped_control import Control
 
@@ -98,13 +98,18 @@ def test_commands_grow_with_the_files(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, work_of: Callable[..., Counter], namespace: str
 ) -> None:
     monkeypatch.setattr("meshd.app.control.stores.make_watcher", lambda _: ManualWatcher())
-    flushed, flushes = record_flushes(monkeypatch), {}
+    flushed, listed = record_flushes(monkeypatch), record_listings(monkeypatch)
+    flushes, listings = {}, {}
 
     def measure(count: int) -> Counter:
         flushed.clear()
+        listed.clear()
         work = work_of(tmp_path / str(count), count, namespace)
+        listings[count] = listed.copy()
         flushes[count] = sum(isinstance(each, bytes) for each in flushed)
         return work
 
     assert faster_than_input(measure, SIZE) == []
+    few, many = listings[SIZE // 10], listings[SIZE]
+    assert [name for name in few if many[name] - few[name] > SIZE // 2] == [], "it is listed for each of its files"
     assert flushes[SIZE] <= flushes[SIZE // 10], "a disk needs milliseconds to flush each file"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+from collections import Counter
 from pathlib import Path
 
 
@@ -18,6 +19,24 @@ def record_flushes(monkeypatch):
     monkeypatch.setattr(os, "fsync", fsync)
     monkeypatch.setattr(os, "sync", lambda: flushed.append("all"))
     return flushed
+
+
+def record_listings(monkeypatch):
+    """A counter of how often directories are listed, by the last part of their paths."""
+    listed = Counter()
+
+    def counting(real):
+        def list_and_count(path="."):
+            # ``record_flushes`` lists directories by their descriptors.
+            if not isinstance(path, int) and not os.fspath(path).startswith("/proc/"):
+                listed[Path(path).name] += 1
+            return real(path)
+
+        return list_and_count
+
+    for name in ("listdir", "scandir"):
+        monkeypatch.setattr(os, name, counting(getattr(os, name)))
+    return listed
 
 
 def record_descriptors(monkeypatch):
