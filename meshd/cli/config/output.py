@@ -80,11 +80,10 @@ def finish_change(response: ChangeResponse, control: str, *, dry_run: bool, wait
     elif wait:
         from meshd.protocol.messages.operator import WaitRequest
 
-        # Without a confirmation, the response may have the previous version.
+        # Without a confirmation, the response may have the previous version. A wait for the whole store confirms it.
         version = "" if confirmation_warnings(response) else response.version
         resources = tuple(change.object for change in response.changes)
         wait_for_proxies(control, WaitRequest(version, resources=resources), timeout)
-        check_confirmed(response)
     else:
         check_confirmed(response)
         if any(change.action != "unchanged" for change in response.changes):

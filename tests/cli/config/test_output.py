@@ -12,7 +12,7 @@ import yaml
 
 from meshd.cli.config.output import finish_change, parse_selection, show_difference, wait_for_proxies
 from meshd.config.kinds.problems import Level
-from meshd.config.model.findings import HELD_BACK, Finding
+from meshd.config.model.findings import HELD_BACK, NOT_CONFIRMED, Finding
 from meshd.protocol.messages.operator import (
     ChangeResponse,
     FindingRow,
@@ -21,6 +21,7 @@ from meshd.protocol.messages.operator import (
     WaitRequest,
     WaitResponse,
 )
+from meshd.unknown import UnknownResult
 from tests.support.system.commands import invoke
 from tests.support.system.programs import finished, running_control
 
@@ -147,6 +148,21 @@ def test_a_change_fails_only_for_the_problems_of_its_resources(monkeypatch, caps
         finish_change(response, "", dry_run=False, wait=True, timeout=1)
     output = capsys.readouterr()
     assert "web REFUSED: Adapter a/b: old code" in (output.out if is_own else output.err)
+
+
+@pytest.mark.parametrize(
+    ("wait", "done", "error"), [(True, True, None), (True, False, typer.Exit), (False, True, UnknownResult)]
+)
+def test_a_wait_decides_about_a_change_that_was_read_back_late(monkeypatch, wait, done, error):
+    def wait_for_version(_control, request, _timeout):
+        assert not request.version
+        return WaitResponse("new", done=done)
+
+    monkeypatch.setattr("meshd.cli.config.client.wait_for_version", wait_for_version)
+    finding = FindingRow(**Finding(NOT_CONFIRMED, Level.WARNING, "late").to_json())
+    response = ChangeResponse("old", (ObjectChange("created", "VirtualService default/b"),), (finding,))
+    with pytest.raises(error) if error else nullcontext():
+        finish_change(response, "", dry_run=False, wait=wait, timeout=1)
 
 
 def test_a_held_route_fails_its_change() -> None:
