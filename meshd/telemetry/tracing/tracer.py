@@ -13,7 +13,8 @@ measured with 1.40; Istio's ``pilot/pkg/networking/core/tracing.go``. The differ
 
 from __future__ import annotations
 
-from binascii import hexlify
+import re
+from binascii import crc32, hexlify
 from collections.abc import Callable, Mapping
 from itertools import repeat
 from typing import Final
@@ -83,6 +84,13 @@ ID_LENGTH: Final = 36
 _REASONS: Final = frozenset(SAMPLED + FORCED + BY_CLIENT)
 SAMPLING_SCALE: Final = 10_000
 """The number of equal parts into which the request ids are divided."""
+_UUID: Final = re.compile(rb"[0-9a-fA-F]{8}.{28}")
+"""As far as sampling reads it."""
+
+
+def _sampling_id(request_id: bytes, *, is_signed: bool) -> bytes:
+    """The id that decides about sampling. A client may sign any text, whose first digits need not be random."""
+    return b"%08x" % crc32(request_id) if is_signed and not _UUID.fullmatch(request_id) else request_id
 
 
 def is_traced(request_id: bytes) -> bool:
@@ -254,7 +262,8 @@ class Tracer:
 
     def _sampling_reason(self, exchange: Exchange) -> str:
         """The decision of ``_trace`` in words."""
-        request_id, headers = exchange.request_id, exchange.request.headers
+        request_id = _sampling_id(exchange.request_id, is_signed=REQUEST_ID in signed_headers(exchange.request))
+        headers = exchange.request.headers
         incoming = self._read(headers)
         trusted = self._b3 or exchange.connection.direction is not Direction.GATEWAY
         if incoming.sampled is False:
@@ -308,7 +317,8 @@ class Tracer:
 
     def _decide(self, exchange: Exchange, *, keeps_id: bool) -> bool:
         """Decide by the request id, which also passes the decision to the following proxies."""
-        request_id, headers, route = exchange.request_id, exchange.request.headers, exchange.route
+        request_id = _sampling_id(exchange.request_id, is_signed=keeps_id)
+        headers, route = exchange.request.headers, exchange.route
         if route is not None and route.sampling is not None:
             reason = reason_on_route(request_id, headers, route.sampling)
         elif not self.specification.by_request_id or is_traced(request_id):

@@ -52,6 +52,18 @@ async def test_a_trace_begins_here_and_the_next_hop_hears_of_it(nursery, autojum
     assert "error" not in span.tags
 
 
+@pytest.mark.parametrize("form", ["order-{}", "00000000{}"])
+@pytest.mark.parametrize(("share", "counts"), [(0, [0]), (5_000, range(4, 13)), (10_000, [16])])
+async def test_signed_ids_of_any_form_are_sampled(nursery, autojump_clock, form, share, counts) -> None:
+    traced = await TracingProxy.open(nursery, tracing(per_ten_thousand=share))
+    sampled = 0
+    for request_id in map(form.format, range(16)):
+        seen = await traced.call({"x-request-id": request_id, "signature": 'headers="x-request-id"'})
+        assert seen["x-request-id"] == request_id
+        sampled += seen["traceparent"].endswith("-01")
+    assert sampled in counts
+
+
 async def test_a_trace_that_is_there_goes_on(nursery, autojump_clock) -> None:
     traced = await TracingProxy.open(nursery, tracing(per_ten_thousand=0), "inbound")
     seen = await traced.call({"traceparent": PARENT, "tracestate": "a=1,b=2"})
