@@ -51,9 +51,14 @@ def misspelt_label(selector: Mapping[str, str], known_labels: Iterable[tuple[str
     return ""
 
 
+def _folded(name: str) -> str:
+    """A name of a Procfile or of Compose has this form in the mesh."""
+    return name.lower().replace("_", "-")
+
+
 def _variants(name: str) -> set[str]:
     """Two names that differ by one typo have one of these in common."""
-    name = name.lower()[:MAX_NAME_LENGTH]
+    name = _folded(name)[:MAX_NAME_LENGTH]
     return {name, *(name[:index] + name[index + 1 :] for index in range(len(name)))}
 
 
@@ -63,7 +68,7 @@ def _is_typo(written: str, known: str) -> bool:
     ``fronetnd`` and ``frontnd`` are typos of ``frontend``. These pairs are different names: ``api-v1`` and ``api-v2``,
     ``db-ro`` and ``db-rw``, ``auth`` and ``oauth``.
     """
-    words, known_words = _WORD.findall(written.lower()), _WORD.findall(known.lower())
+    words, known_words = _WORD.findall(_folded(written)), _WORD.findall(_folded(known))
     if len(words) != len(known_words):
         return False
     different = [(word, other) for word, other in zip(words, known_words, strict=True) if word != other]

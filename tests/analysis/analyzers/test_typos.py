@@ -15,6 +15,8 @@ KNOWN = Names(["frontend", "web", "api-v1", "db-rw", "prometheus-operator", "my-
         *((each, "frontend") for each in ("frontnd", "fronteend", "fronetnd", "frontent", "Frontend")),
         ("wbe", "web"),
         ("my-shopp", "my-shop"),
+        ("my_shop", "my-shop"),
+        ("Prometheus_operatr", "prometheus-operator"),
         *(
             (each, "")
             for each in (
