@@ -20,7 +20,7 @@ from meshd.config.model.resource import NamedResource
 from meshd.control.api.requests import Refusal
 from meshd.control.features import FeatureParts, rollout_rows
 from meshd.control.graph.activity import ServiceActivity
-from meshd.control.graph.builder import report_interval
+from meshd.control.graph.builder import report_interval, report_lateness
 from meshd.control.graph.calls import RecordedCallsApi
 from meshd.control.guards.watch import ChangeGuards
 from meshd.control.health.incidents.changes import ChangeScopes
@@ -90,8 +90,13 @@ def open_watchers(
             activity=activity,
         )
 
+    def proposal_delay() -> float:
+        """The record of a server covers days. In ``meshd up``, the only call of a kind may be a second old."""
+        is_project = any(document.is_project_default for document in pipeline.documents)
+        return report_lateness(len(nodes), is_relayed=False) if is_project else 0.0
+
     names, evaluate = ComparedNameSearch(mesh, clock), partial(_evaluate, explainer, pipeline, registry.peers)
-    calls = RecordedCallsApi(state.directory / "calls.jsonl", clock, mesh, names, evaluate)
+    calls = RecordedCallsApi(state.directory / "calls.jsonl", clock, mesh, names, evaluate, proposal_delay)
     calls.load()
     scopes = ChangeScopes()
     guards = ChangeGuards(

@@ -69,6 +69,8 @@ class RecordedCallsApi:
     _names: Callable[[], ComparedNames]
     evaluate: Evaluate
     """Evaluates calls for an operator."""
+    _proposal_delay: Callable[[], float] = lambda: 0.0
+    """Returns the seconds that a proposal waits for the reports of the latest calls."""
     record: CallRecord = attrs.field(factory=CallRecord, init=False)
     route_reports: RouteReports = attrs.field(factory=RouteReports, init=False)
     """The latest of the same calls, by route."""
@@ -142,6 +144,8 @@ class RecordedCallsApi:
         """
         request = read(TrafficRequest, body, limit=MAX_UPLOAD_SIZE)
         since = self._wall_clock() - request.seconds if request.seconds else 0.0
+        if request.proposal:
+            await trio.sleep(self._proposal_delay())
         calls = await _collect_in_slices(self.record.since(since))
         if request.time_limit and not calls:
             return uncached_response(write(TrafficResponse()))

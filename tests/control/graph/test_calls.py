@@ -50,6 +50,24 @@ def test_a_proxy_reports_only_its_own_calls(kind: CallKind, proxy: ProxyAttribut
     assert is_credible(kind, node, Mesh.of(documents(SERVICE))) is credible
 
 
+@pytest.mark.parametrize(("proposal", "expected"), [("policies", 1), ("", 0)])
+async def test_a_proposal_waits_for_the_last_reports(
+    proposal: str, expected: int, autojump_clock: trio.testing.MockClock
+) -> None:
+    async def count(calls: Any, _request: TrafficRequest) -> bytes:
+        return b"%d" % len(calls)
+
+    async def report() -> None:
+        await trio.sleep(4)
+        record.add(RecordedCalls(GET, 1, NOW, NOW))
+
+    record = RecordedCallsApi(None, lambda: NOW, lambda: None, ComparedNames, count, lambda: 5.0)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(report)
+        response = await record.answer(write(TrafficRequest(proposal=proposal)))
+    assert response.body == b"%d" % expected
+
+
 async def test_the_record_survives_a_restart(tmp_path: Path, autojump_clock: trio.testing.MockClock) -> None:
     path = tmp_path / "calls.jsonl"
     first = api(path)
