@@ -343,6 +343,8 @@ async def test_the_callee_runs_with_its_own_context_variables(sidecars, log_line
     sidecars.apply("db", DENY)
     await sidecars.expect_refusal()
     assert [sidecar for sidecar, record in log_lines if record.msg == "connection refused"] == ["db"]
+    [refusal] = [record for _, record in log_lines if record.msg == "connection refused"]
+    assert refusal.caller.endswith("/sa/web")
 
 
 async def test_a_callee_that_drains_finishes_its_calls_and_gets_no_new_one(sidecars, nursery):

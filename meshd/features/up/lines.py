@@ -54,7 +54,9 @@ def is_progress(text: str) -> bool:
 
 def is_notable(record: Mapping[str, Any]) -> bool:
     """Whether a line of meshd's JSON log is shown without ``--verbose``."""
-    return record["level"] not in {"debug", "info"} or record.get("logger") in _CONFIGURATION_LOGGERS
+    # Unlike a request, such a connection gets no response that tells the reason.
+    is_denied = record.get("reason") == "denied"
+    return is_denied or record["level"] not in {"debug", "info"} or record.get("logger") in _CONFIGURATION_LOGGERS
 
 
 def format_record(record: Mapping[str, Any]) -> str:

@@ -28,10 +28,14 @@ _RECORDED_REASONS = frozenset(("denied", "no_filter_chain"))
 record only when the log reports them."""
 
 
-def log_refused(deps: EngineDependencies, listener: str, reason: str, peer: Address, detail: str) -> bool:
+def log_refused(
+    deps: EngineDependencies, listener: str, reason: str, peer: Address, detail: str, *, caller: str = ""
+) -> bool:
     """Log a refused connection. Returns False if the rate limit has dropped the message."""
     kind = {"listener": listener, "reason": reason}
     extra = {"peer": str(peer), "detail": detail}
+    if caller:
+        extra["caller"] = caller
     return deps.log_limit.log(_log, logging.INFO, "connection refused", kind=kind, extra=extra)
 
 
@@ -141,7 +145,8 @@ class DownstreamContext:
         info: ConnectionInfo | None = None,
     ) -> None:
         """Log and record a refusal, without counting it. The arguments are those of ``refuse``."""
-        logged = log_refused(self.deps, listener, reason, connection.peer, str(detail))
+        caller = info.principal if info else ""
+        logged = log_refused(self.deps, listener, reason, connection.peer, str(detail), caller=caller)
         if logged or reason in _RECORDED_REASONS:
             info = info or unmatched_connection_info(connection, listener, self.config)
             record_connection(self.runtime, self.config, info, reason, detail)

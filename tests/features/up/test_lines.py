@@ -57,3 +57,9 @@ def test_only_the_users_own_port_gets_a_note():
     wanted, ports = {"web": 3000, "api": 3100}, {"web": 3001, "api": 3100}
     assert list(variable_notes({"PORT": "3000"}, wanted, ports)) == ["port 3000 is in use, so web gets PORT=3001"]
     assert list(variable_notes({}, wanted, ports)) == []
+
+
+def test_a_connection_that_a_policy_refuses_is_shown():
+    record = {"level": "info", "message": "connection refused", "reason": "denied"}
+    assert is_notable(record)
+    assert not is_notable(record | {"reason": "tls_handshake"})
