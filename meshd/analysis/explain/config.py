@@ -23,6 +23,7 @@ from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.policies.authn import EffectiveMtlsMode, effective_mtls_mode, peer_authentications_for
 from meshd.config.compiler.snapshot import compile_for_host, compile_snapshot, outbound_host_names
 from meshd.config.compiler.view import ProxyView
+from meshd.config.kinds.fields import DEFAULT_NAMESPACE
 from meshd.config.kinds.networking.destination_rule import DestinationRule, Subset
 from meshd.config.kinds.networking.entries import WorkloadEntry
 from meshd.config.kinds.registry import GATEWAY_API
@@ -268,6 +269,17 @@ class MeshConfiguration:
         if not complete:
             resources = (*resources, *infrastructure.services(resources))
         return cls(resources, Mesh.of(resources, home=home), complete)
+
+    @property
+    def is_project(self) -> bool:
+        """Whether it is the mesh of ``meshd up``."""
+        return any(document.is_project_default for document in self.documents)
+
+    @property
+    def project_lines(self) -> frozenset[str]:
+        """The lines of its Procfile, if it is. Each has a Service, also after its process has exited."""
+        services = self.mesh.services if self.is_project else ()
+        return frozenset(each.name for each in services if each.selector and each.namespace == DEFAULT_NAMESPACE)
 
     def separate(self) -> MeshConfiguration:
         """A copy that another thread can use at the same time."""

@@ -14,6 +14,7 @@ from meshd.config.kinds.fields import DEFAULT_NAMESPACE
 from meshd.config.kinds.problems import ANY_RESOURCE, Level, Problem
 from meshd.config.kinds.security import NAMESPACES, PRINCIPALS
 from meshd.config.model.callers import NamedCaller, named_callers
+from meshd.config.yaml.namespaces import LOCAL_ANNOTATION
 
 
 def caller_problems(coverage: Coverage, policy: Policy) -> Iterator[Problem]:
@@ -24,7 +25,11 @@ def caller_problems(coverage: Coverage, policy: Policy) -> Iterator[Problem]:
             message = f'no known workload has the {part} "{caller.value}"; did you mean {meant}?'
             level = Level.ERROR if coverage.is_project else None
             yield COVERS_NO_TRAFFIC.problem(caller.path, message, at_value=True, level=level)
-        elif coverage.is_project and _is_missing_process(coverage, caller, policy.namespace):
+        elif (
+            coverage.is_project
+            and _is_missing_process(coverage, caller, policy.namespace)
+            and not _is_local(coverage, policy)
+        ):
             message = f'no line of the Procfile has the identity "{caller.value}": correct it, or add that line'
             yield COVERS_NO_TRAFFIC.problem(caller.path, message, at_value=True, missing=ANY_RESOURCE)
 
@@ -50,3 +55,9 @@ def _is_missing_process(coverage: Coverage, caller: NamedCaller, own_namespace: 
         coverage.config.trust_domain,
     }
     return identity.is_exact and is_of_project and f"{identity.namespace}/{identity.account}" not in coverage.accounts
+
+
+def _is_local(coverage: Coverage, policy: Policy) -> bool:
+    """A policy that stays on the laptop is for the callers of ``meshd run``, which have no line."""
+    document = coverage.config.places.document(str(policy))
+    return document is not None and document.annotations.get(LOCAL_ANNOTATION) == "true"

@@ -279,7 +279,7 @@ class Coverage:
     @cached_property
     def is_project(self) -> bool:
         """Whether it is the mesh of ``meshd up``."""
-        return any(document.is_project_default for document in self.config.documents)
+        return self.config.is_project
 
     @cached_property
     def accounts(self) -> Names:
@@ -287,9 +287,7 @@ class Coverage:
         pairs = {(scope.namespace, scope.service_account) for scope in self.config.proxies}
         pairs.update((each.namespace, account_of(each)) for each in self.config.pods.everything if each.document)
         if self.is_project:
-            # Each line has a Service, also after its process has exited.
-            lines = (service.name for service in self._services.get(DEFAULT_NAMESPACE, ()))
-            pairs.update((DEFAULT_NAMESPACE, account) for account in (*lines, TEST_ACCOUNT))
+            pairs.update((DEFAULT_NAMESPACE, account) for account in (*self.config.project_lines, TEST_ACCOUNT))
         return _account_names(frozenset(pairs))
 
     @cached_property

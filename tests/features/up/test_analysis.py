@@ -31,6 +31,12 @@ CASES = {
     "misspelt caller": (allow("api", "serviceAccounts: [wroker]"), ["Error"]),
     "misspelt selector": (allow("apii", "serviceAccounts: [worker]"), ["Error"]),
     "unknown caller": (allow("api", "serviceAccounts: [backup]"), ["Warning"]),
+    "local caller": (
+        allow("api", "serviceAccounts: [tools]").replace(
+            "metadata: {", 'metadata: {annotations: {meshd.dev/local: "true"}, '
+        ),
+        [],
+    ),
     "unknown selector": (allow("search", "serviceAccounts: [worker]"), ["Warning"]),
 }
 

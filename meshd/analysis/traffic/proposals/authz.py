@@ -29,6 +29,7 @@ from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.hosts import NameIndex, resolve
 from meshd.config.model.proxy import TEST_ACCOUNT
 from meshd.config.model.resource import NamedResource, selector_labels, target_refs
+from meshd.config.yaml.namespaces import LOCAL_ANNOTATION
 from meshd.errors import ConfigError
 from meshd.grouping import grouped
 from meshd.protocol.messages.calls import CallKind, RecordedCalls
@@ -98,7 +99,7 @@ class ProposedPolicy:
     any_name: tuple[str, ...] = ()
     """The patterns that replace many paths with different names."""
     is_local: bool = False
-    """Whether it is for the tests of ``meshd up``, and must not apply on a server."""
+    """Whether it is for the tests and tools of ``meshd up``, and must not apply on a server."""
 
 
 @attrs.frozen
@@ -176,8 +177,10 @@ def propose_policies(
     outside = sum(each.count for each in left_out.pop(_OUTSIDE, ()))
     # Policies for services do not affect these requests. The calls that the gateway makes for them have their own kinds.
     left_out.pop(_AT_GATEWAY, None)
+    # The user has named another service, or ``propose`` reports why this one is left out.
+    left_out.pop(_OTHER_SERVICE, None)
     notes = [f"there is no rule for {calls_text(each)}: {reason}" for reason, each in left_out.items()]
-    notes += (*_broad_rule_notes(named), *_effect_notes(config, named))
+    notes += (*_broad_rule_notes(named), *_local_notes(named), *_effect_notes(config, named))
     return PolicyProposal(named, outside, tuple(notes), portability)
 
 
@@ -432,6 +435,15 @@ def _broad_rule_notes(policies: Sequence[ProposedPolicy]) -> Iterator[str]:
         yield f"many paths differ only in a name, so these patterns allow every name: {first_names(names)}"
     if wide:
         yield f"these patterns allow every path with as many segments, such as /admin: {first_names(wide)}"
+
+
+def _local_notes(policies: Sequence[ProposedPolicy]) -> Iterator[str]:
+    """A caller of ``meshd run`` may be a job that the server has, too."""
+    rules = (rule for policy in policies if policy.is_local for rule in policy.rules)
+    accounts = {caller.rpartition("/")[2] for rule in rules for caller in rule.callers} - {TEST_ACCOUNT}
+    if accounts:
+        problem = f"the Procfile has no line for {first_names(sorted(accounts))}, so a server refuses these callers"
+        yield f"{problem}: if it runs one, add that to the policies without {LOCAL_ANNOTATION}"
 
 
 def _effect_notes(config: MeshConfiguration, policies: Sequence[ProposedPolicy]) -> Iterator[str]:

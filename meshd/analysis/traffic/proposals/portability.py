@@ -24,13 +24,14 @@ class Portability:
     """Whether it is the mesh of ``meshd up``, whose namespace and ports exist on no server."""
     trust_domain: str = ""
     """That of the callers that are named by their service account; "" to name all by their principal."""
+    lines: frozenset[str] = frozenset()
+    """The accounts of a project that a server has, too."""
 
     @classmethod
     def of(cls, config: MeshConfiguration) -> Portability:
         """A proposal for Pods may be for a cluster whose Istio is too old for ``serviceAccounts``."""
-        is_project = any(each.is_project_default for each in config.documents)
         has_pods = any(each.kind == "Pod" for each in config.documents)
-        return cls(is_project, "" if has_pods else config.trust_domain)
+        return cls(config.is_project, "" if has_pods else config.trust_domain, config.project_lines - {TEST_ACCOUNT})
 
     def metadata(self, name: str, namespace: str) -> dict[str, str]:
         """The metadata of a resource."""
@@ -47,7 +48,8 @@ class Portability:
 
     def is_local(self, principal: str) -> bool:
         """Whether a caller exists only in the project. On a server, its name may be that of any service."""
-        return self.is_project and principal.endswith(f"/ns/{DEFAULT_NAMESPACE}/sa/{TEST_ACCOUNT}")
+        found = _PRINCIPAL.fullmatch(principal) if self.is_project else None
+        return found is not None and found[2] == DEFAULT_NAMESPACE and found[3] not in self.lines
 
     def account(self, principal: str, namespace: str) -> str:
         """The service account of a caller from the policy's own namespace; "" for any other caller."""

@@ -11,7 +11,6 @@ from meshd.analysis.explain.config import MeshConfiguration
 from meshd.analysis.traffic.names import calls_text, short_service
 from meshd.analysis.traffic.proposals.authz import has_rule, propose_policies
 from meshd.analysis.traffic.proposals.checks import Simulation, check_proposal
-from meshd.analysis.traffic.proposals.portability import Portability
 from meshd.analysis.traffic.proposals.services import hosts_sharing_workloads, selected_services
 from meshd.analysis.traffic.proposals.settings import propose_outlier_detection, propose_sidecars, propose_timeouts
 from meshd.analysis.traffic.proposals.yaml import proposal_yaml
@@ -111,7 +110,7 @@ def propose(
 
 def _has_paths(kind: str, config: MeshConfiguration) -> bool:
     """A development server has other paths than a build, such as ``/src/main.js`` for ``/assets/index-HASH.js``."""
-    return kind == POLICIES_WITH_PATHS or (kind == POLICIES and not Portability.of(config).is_project)
+    return kind == POLICIES_WITH_PATHS or (kind == POLICIES and not config.is_project)
 
 
 def _untested(calls: Sequence[RecordedCalls], simulation: Simulation) -> Iterator[Unknown]:

@@ -57,7 +57,7 @@ def _comment_lines(policy: ProposedPolicy) -> Iterator[str]:
         yield "All calls that no other policy allows are refused."
         return
     if policy.is_local:
-        yield "Only for `meshd up -- COMMAND`. A directory namespace=NAME on a server skips this policy."
+        yield "Only for `meshd up -- COMMAND` and `meshd run`. A directory namespace=NAME on a server skips this policy."
     yield f"Based on {count_text(policy.calls, 'call')} since {minute_text(policy.since)}."
     if any("" in rule.callers for rule in policy.rules):
         yield 'notPrincipals "*" allows clients that prove no identity, because some of the calls come from them.'

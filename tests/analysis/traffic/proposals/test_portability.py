@@ -28,10 +28,10 @@ def call(caller, service, namespace="default", port=80, domain="cluster.local"):
     return CallKind(f"{service}.{namespace}.svc.cluster.local", port, identity, *request, status=200)
 
 
-def laptop(policies=""):
+def laptop(policies="", lines=PORTS):
     from meshd.features.up.resources import default_resources
 
-    return mesh_of({DEFAULTS_FILE: default_resources(list(PORTS), 15080), "w.yaml": WORKLOADS, "a.yaml": policies})
+    return mesh_of({DEFAULTS_FILE: default_resources(list(lines), 15080), "w.yaml": WORKLOADS, "a.yaml": policies})
 
 
 @needs_features("up")
@@ -66,6 +66,23 @@ def test_only_the_laptop_allows_its_tests():
 
 
 @needs_features("up")
+def test_only_the_laptop_allows_a_caller_without_a_line():
+    calls = [call("api", "db"), call("tools", "db")]
+    proposal = propose("policies", laptop(), recorded(*calls), "db")
+    assert allowed(laptop(proposal.text), calls) == set(calls)
+    services = app_service("db", "{name: app, port: 5432}")
+    server = mesh_of({"namespace=shop/s.yaml": joined(services, WORKLOADS), "namespace=shop/a.yaml": proposal.text})
+    api, tools = (call(name, "db", "shop", 5432) for name in ("api", "tools"))
+    assert allowed(server, [api, tools, attrs.evolve(tools, caller=calls[1].caller)]) == {api}
+    assert ["tools" in note for note in proposal.notes] == [True]
+
+
+@needs_features("up")
+def test_a_proposal_for_one_service_has_no_note_about_the_others():
+    assert propose("policies", laptop(), recorded(call("web", "api"), call("api", "db")), "api").notes == ()
+
+
+@needs_features("up")
 def test_the_laptop_names_paths_only_on_request():
     built = attrs.evolve(call("web", "api"), method="POST", path="/assets/index-LtvE9gsp.js")
 
@@ -97,8 +114,9 @@ def test_settings_name_no_namespace():
 
 @needs_features("up")
 def test_a_source_has_no_more_accounts_than_are_valid():
-    calls = recorded(*(call(f"job{number}", "api") for number in range(17)))
-    assert propose("policies", laptop(), calls, "api").text.count("serviceAccounts") == 2
+    jobs = [f"job{number}" for number in range(17)]
+    calls = recorded(*(call(job, "api") for job in jobs))
+    assert propose("policies", laptop(lines=[*PORTS, *jobs]), calls, "api").text.count("serviceAccounts") == 2
 
 
 def test_other_meshes_keep_the_namespace_and_the_port():
