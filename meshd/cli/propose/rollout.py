@@ -52,7 +52,7 @@ def _apply_in_dry_run(text: str, control: str) -> ChangeResponse:
         # The calls since an equal proposal still count.
         is_same = old is not None and old.get("spec") == each.get("spec")
         began = old["metadata"]["annotations"][PROPOSED_ANNOTATION] if old and is_same else now
-        each["metadata"]["annotations"] = {DRY_RUN: "true", PROPOSED_ANNOTATION: began}
+        each["metadata"].setdefault("annotations", {}).update({DRY_RUN: "true", PROPOSED_ANNOTATION: began})
     return _apply_policies(policies, existing.version, control)
 
 

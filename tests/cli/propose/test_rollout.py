@@ -113,3 +113,9 @@ def test_only_proposed_policies_are_enforced(monkeypatch: pytest.MonkeyPatch) ->
     control_plane = connect(monkeypatch, policy("ratings", **{DRY_RUN: "true"}), proposed)
     enforce_policies("")
     assert control_plane.applied == [policy("reviews", team="a")]
+
+
+def test_a_policy_for_the_laptop_keeps_its_annotation(monkeypatch: pytest.MonkeyPatch) -> None:
+    control_plane = connect(monkeypatch)
+    apply_in_dry_run(json.dumps(policy("db-tests", **{"meshd.dev/local": "true"})), "")
+    assert control_plane.applied[0]["metadata"]["annotations"]["meshd.dev/local"] == "true"
