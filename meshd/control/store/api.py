@@ -295,7 +295,8 @@ class ChangeApi:
             )
             raise ChangeNotPossible("conflict", [reason])
         options = attrs.evolve(options, how=f"{ROLLBACK} to {history.changes[index].version}")
-        return await self._change_response(await self.changer.rollback(index, options), options)
+        result = await self.changer.rollback(index, options, is_named=bool(request.version))
+        return await self._change_response(result, options)
 
     async def _wait(self, body: bytes, _: Operator) -> object:
         request = read(WaitRequest, body, limit=MAX_UPLOAD_SIZE)

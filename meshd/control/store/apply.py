@@ -332,8 +332,12 @@ class ConfigurationChanger:
         kept = {key: self.deps.name_of(file) for key, file in self.deps.kept() if key in others}
         return plan_delete(keys, present, missing=missing, others=others, kept=kept)
 
-    async def rollback(self, index: int, options: ChangeOptions) -> ChangeResult:
-        """Return to the version of a change in the history. Raises as ``apply``."""
+    async def rollback(self, index: int, options: ChangeOptions, *, is_named: bool = True) -> ChangeResult:
+        """Return to the version of a change in the history. Raises as ``apply``.
+
+        Without ``is_named``, the request is for the version before the latest change, so its repetition undoes any
+        other change that comes first, unless that is a rollback.
+        """
         history = self.history.recorded
         version = history.changes[index].version
         texts = await self.deps.work(partial(self.texts_after, index))
@@ -348,7 +352,8 @@ class ConfigurationChanger:
         except OutdatedChange:
             await self.catch_up(APPLY_TIMEOUT)
             now = self.history.recorded
-            if now.version == version or not now.edits_since(history.version):
+            is_done = now.version == version and (is_named or now.ends_with_rollback)
+            if is_done or not now.edits_since(history.version):
                 raise
             reason = (
                 f"nothing was changed, because the rollback would also undo {now.version}, which has just been made"

@@ -222,28 +222,36 @@ async def test_one_change_can_apply_and_delete(mesh: Mesh, open_shop: Open) -> N
     assert [file.name for file in shop.store.rglob("*.yaml")] == ["VirtualService-new.yaml"]
 
 
-@pytest.mark.parametrize("is_rollback", [False, True])
+@pytest.mark.parametrize(
+    ("first", "is_named", "may_repeat"),
+    [("hi", False, False), ("rollback", False, True), ("hello", False, False), ("hello", True, True)],
+)
 async def test_a_rollback_keeps_a_change_that_comes_first(
-    mesh: Mesh, open_shop: Open, monkeypatch, is_rollback
+    mesh: Mesh, open_shop: Open, monkeypatch, first, is_named, may_repeat
 ) -> None:
     shop = await open_shop(mesh)
-    await shop.apply(ROUTE)
+    good = (await shop.apply(ROUTE))["version"]
+    request = RollbackRequest(good if is_named else "")
     await shop.apply(OTHER)
     restore = ConfigurationChanger.restore
 
     async def restore_later(*arguments):
         monkeypatch.setattr(ConfigurationChanger, "restore", restore)
-        await (shop.ask("rollback", RollbackRequest()) if is_rollback else shop.apply(ROUTE.replace("hello", "hi")))
+        await (
+            shop.ask("rollback", RollbackRequest())
+            if first == "rollback"
+            else shop.apply(ROUTE.replace("hello", first))
+        )
         return await restore(*arguments)
 
     monkeypatch.setattr(ConfigurationChanger, "restore", restore_later)
-    if is_rollback:
-        assert (await shop.ask("rollback", RollbackRequest()))["outdated"]
+    if may_repeat:
+        assert (await shop.ask("rollback", request))["outdated"]
     else:
         with pytest.raises(Refusal, match="would also undo"):
-            await shop.ask("rollback", RollbackRequest())
+            await shop.ask("rollback", request)
     await mesh.sleep(1)
-    assert await shop.said() == ("hello" if is_rollback else "hi")
+    assert await shop.said() == ("hi" if first == "hi" else "hello")
 
 
 @pytest.mark.slow
