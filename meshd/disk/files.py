@@ -174,7 +174,7 @@ def write_all(directory: Path, files: Mapping[str, bytes]) -> None:
     try:
         for name, data in files.items():
             written[name] = write_temporary(directory / name, data, flush=False)
-        os.sync()
+        flush_together(written.values())
         for name in files:
             DISKS.change(directory, partial(written[name].replace, directory / name))
             del written[name]
@@ -329,6 +329,30 @@ def _is_alive(pid: int) -> bool:
 def _unlink(path: Path) -> None:
     with contextlib.suppress(OSError):
         DISKS.change(path.parent, path.unlink)
+
+
+def flush_together(paths: Iterable[Path]) -> None:
+    """Wait until many files are on disk, with one call for each of their file systems.
+
+    Raises:
+        OSError: the file system could not write them.
+    """
+    for path in {path.stat().st_dev: path for path in paths}.values():
+        sync_file_system(path)
+
+
+def sync_file_system(path: Path) -> None:
+    """``os.sync`` would also wait for unrelated mounts, and reports no error."""
+    # Loaded only when needed, because it takes a megabyte.
+    import ctypes
+
+    syncfs = getattr(ctypes.CDLL(None, use_errno=True), "syncfs", None)
+    if syncfs is None:
+        os.sync()
+        return
+    with path.open("rb") as file:
+        if syncfs(file.fileno()) != 0:
+            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), str(path))
 
 
 def flush_directory(path: Path) -> None:

@@ -130,7 +130,9 @@ def type_text(cls: Any) -> str:
         return type_text(get_args(cls)[0])
     if isinstance(cls, type) and issubclass(cls, StrEnum):
         return ", ".join(f"`{member}`" for member in cls)
-    return link(cls) if cls in homes() else str(cls.__name__)
+    if attrs.has(cls):
+        return link(cls) if cls in homes() else "a message"
+    return str(cls.__name__)
 
 
 def default_text(field: Any) -> str:

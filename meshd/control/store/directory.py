@@ -189,7 +189,7 @@ class WritableDirectory:
                 root = self.layout.directory_of(name)
                 moves.append(_stage(file, text, expected.get(name, ""), root, flush=flush_each))
             if not flush_each:
-                os.sync()
+                files.flush_together(Path(move.staged) for move in moves if move.staged)
             # The content of a link must be compared before its target changes.
             moves.sort(key=lambda move: -_link_depth(Path(move.file)))
             self._write_journal(moves)

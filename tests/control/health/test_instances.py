@@ -42,6 +42,9 @@ class Listed:
     def of(self, service):
         return [each for each in self.instances if service in each.services and each.is_present]
 
+    def forbidden_controllers(self):
+        return []
+
 
 def lines_about(*instances, outages=None, covered=()):
     return tuple(check_instances(Listed(instances), outages or {}, covered))

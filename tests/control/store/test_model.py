@@ -64,7 +64,7 @@ class Store(RuleBasedStateMachine):
         self.installation = Installation(self.state, Location(self.store))
         self.stack.enter_context(patch("meshd.app.control.stores.make_watcher", lambda _: ManualWatcher()))
         self.stack.enter_context(patch("os.fsync", lambda _: None))
-        self.stack.enter_context(patch("os.sync", lambda: None))
+        self.stack.enter_context(patch("meshd.disk.files.sync_file_system", lambda _: None))
         self.writes_left, self.versions, self.saved = -1, {}, None
         self.is_tidy = True
         """Whether nothing was done by hand that justifies a refusal."""

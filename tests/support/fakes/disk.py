@@ -17,7 +17,7 @@ def record_flushes(monkeypatch):
         flushed.append({each.name for each in path.glob("[!.]*")} if path.is_dir() else path.read_bytes())
 
     monkeypatch.setattr(os, "fsync", fsync)
-    monkeypatch.setattr(os, "sync", lambda: flushed.append("all"))
+    monkeypatch.setattr("meshd.disk.files.sync_file_system", lambda _: flushed.append("all"))
     return flushed
 
 
