@@ -19,7 +19,7 @@ from meshd.analysis.protections.examples import match_examples
 from meshd.config.kinds.security import CALLER_FIELDS, IDENTITY_FIELDS, IDENTITY_KEYS
 from meshd.net.address import Address
 from meshd.net.http.headers import RequestHead
-from meshd.policy.authz.index import Keys
+from meshd.policy.authz.index import NO_KEYS, Keys
 from meshd.policy.authz.rules import Test, compile_rule, compile_scope
 from meshd.policy.scopes import scoped_filter
 from meshd.protocol.snapshot.filters import (
@@ -182,6 +182,14 @@ class Effect:
         return compile_rule(
             AuthorizationRule(operations=self.rule.operations), self.resource, 0, http=True, denies=True
         ).keys
+
+    @cached_property
+    def host_keys(self) -> Keys:
+        """The same for its hosts alone."""
+        if not self.operation.hosts:
+            return NO_KEYS
+        rule = AuthorizationRule(operations=(Operation(hosts=self.operation.hosts),))
+        return compile_rule(rule, self.resource, 0, http=True, denies=True).keys
 
     @cached_property
     def matches_url_of_rule(self) -> Test:

@@ -25,7 +25,8 @@ from meshd.config.compiler.snapshot import compile_inbound_policies
 from meshd.config.compiler.view import ProxyView
 from meshd.config.model.hosts import NameIndex, covers, specificity
 from meshd.grouping import grouped
-from meshd.protocol.snapshot.filters import FilterSpec
+from meshd.policy.authz.index import NO_KEYS, Candidates, Key, find_candidates, key_of_several
+from meshd.protocol.snapshot.filters import FilterSpec, HeaderPolicies
 from meshd.protocol.snapshot.listener import FilterChain
 from meshd.protocol.snapshot.matches import MatchKind
 from meshd.protocol.snapshot.matching import compile_string
@@ -63,6 +64,8 @@ class Entrance:
     """The host or wildcard at a gateway; "" at a sidecar, which accepts any."""
     virtual_host: VirtualHost | None = None
     tcp_clusters: tuple[str, ...] = ()
+    header_policies: tuple[HeaderPolicies, ...] = ()
+    """Those among its filters."""
 
     def __str__(self) -> str:
         port = f"port {self.port}" if self.port else "undeclared ports"
@@ -152,11 +155,18 @@ class CompiledProxy:
     """The Gateways that it serves."""
     inheriting_routes: frozenset[str] = frozenset()
     """The resources whose routes get the Password of a published site with the same service."""
+    _positions: dict[Key, Mapping[Hashable, list[int]]] = attrs.field(factory=dict, init=False)
+    _indexes: dict[int, tuple[Sequence[Effect], Candidates]] = attrs.field(factory=dict, init=False)
 
     @cached_property
     def opaque(self) -> list[Entrance]:
         """The entrances at which the proxy sees no requests."""
         return [entrance for entrance in self.entrances if entrance.protocol != HTTP]
+
+    @cached_property
+    def unchecked(self) -> list[Entrance]:
+        """Those of them at which no policy applies."""
+        return [entrance for entrance in self.opaque if not entrance.effects]
 
     @cached_property
     def distinct_entrances(self) -> list[Entrance]:
@@ -201,16 +211,52 @@ class CompiledProxy:
         by_port = grouped(((entrance.port, entrance.is_tls), entrance) for entrance in candidates)
         return [min(rivals, key=lambda entrance: specificity(entrance.host)) for rivals in by_port.values()]
 
+    def effects_for(self, entrance: Entrance, host: str) -> Iterator[Effect]:
+        """The effects of one of its entrances that apply to some requests for a host."""
+        if id(entrance.effects) not in self._indexes:
+            listed = [effect for effects in entrance.effects.values() for effect in effects]
+            keys = [NO_KEYS if effect.is_unconditional else effect.host_keys for effect in listed]
+            self._indexes[id(entrance.effects)] = listed, find_candidates(keys)
+        effects, candidates = self._indexes[id(entrance.effects)]
+        found = (effects[position] for position in candidates(sample_request(host, entrance.port)))
+        return (effect for effect in found if entrance.is_covered(effect, host))
+
     def covered_at_gateway(self, effect: Effect) -> Iterator[tuple[Entrance, str]]:
         """The entrances at which an effect applies, each with a host that shows this."""
-        candidates = [(entrance, host) for host in effect.hosts for entrance in self.at_host(host)]
-        matches = effect.operation.hosts
-        is_exact = matches and all(match.kind is MatchKind.EXACT or match.value.endswith(":") for match in matches)
-        if effect.is_unconditional or not is_exact:
-            candidates += [(entrance, entrance.sample_host) for entrance in self.entrances]
-        for entrance, host in candidates:
+        others = self.entrances if effect.is_unconditional else self._matching_wildcards(effect)
+        return self._covered_among(effect, others)
+
+    def named_at_gateway(self, effect: Effect) -> Iterator[tuple[Entrance, str]]:
+        """The same without the other sites, whose requests an ALLOW rule only refuses."""
+        return self._covered_among(effect, self._matching_wildcards(effect))
+
+    def _covered_among(self, effect: Effect, others: Iterable[Entrance]) -> Iterator[tuple[Entrance, str]]:
+        named = ((entrance, host) for host in effect.hosts for entrance in self.at_host(host))
+        unnamed = ((entrance, entrance.sample_host) for entrance in others)
+        for entrance, host in (place for places in (named, unnamed) for place in places):
             if effect in entrance.effects.get(effect.resource, ()) and entrance.is_covered(effect, host):
                 yield entrance, host
+
+    def _matching_wildcards(self, effect: Effect) -> Sequence[Entrance]:
+        """The entrances whose hosts an effect may match although it does not name them."""
+        matches = effect.operation.hosts
+        if matches and all(match.kind is MatchKind.EXACT or match.value.endswith(":") for match in matches):
+            return ()
+        if not effect.host_keys:
+            return self.entrances
+        key, values = next(iter(effect.host_keys.items()))
+        if key not in self._positions:
+            self._positions[key] = grouped(
+                (value, position) for position, each in enumerate(self.entrances) for value in _key_values(key, each)
+            )
+        found = {position for value in (None, *values) for position in self._positions[key].get(value, ())}
+        return [self.entrances[position] for position in sorted(found)]
+
+
+def _key_values(key: Key, entrance: Entrance) -> Iterable[Hashable]:
+    host, port = entrance.sample_host, entrance.port or UNDECLARED_PORT
+    values = key_of_several(key, (sample_request(name, port) for name in (host, f"{host}:{port}")))
+    return values if isinstance(values, frozenset) else (None,)
 
 
 def is_incidental(effect: Effect, entrance: Entrance, entrances: Iterable[Entrance]) -> bool:
@@ -228,14 +274,15 @@ class _EntranceBuilder:
 
     def __init__(self, resources: Collection[str]) -> None:
         self._resources = resources
-        self._known: dict[int, tuple[object, Mapping[str, Sequence[Effect]]]] = {}
+        self._known: dict[int, tuple[object, Mapping[str, Sequence[Effect]], tuple[HeaderPolicies, ...]]] = {}
 
     def build(self, chain: FilterChain, port: int, opaque_protocol: str) -> Entrance:
         filters = chain.filters if chain.http is None else chain.http.filters
         if id(filters) not in self._known:
             found = effects_of(filters, self._resources)
-            self._known[id(filters)] = filters, grouped((effect.resource, effect) for effect in found)
-        _, effects = self._known[id(filters)]
+            policies = tuple(spec for spec in filters if isinstance(spec, HeaderPolicies))
+            self._known[id(filters)] = filters, grouped((effect.resource, effect) for effect in found), policies
+        _, effects, header_policies = self._known[id(filters)]
         return Entrance(
             port,
             opaque_protocol if chain.http is None else HTTP,
@@ -243,6 +290,7 @@ class _EntranceBuilder:
             {**effects, chain.strict: [Effect(chain.strict)]} if chain.strict else effects,
             is_tls=chain.tls is not None or bool(chain.match.server_names),
             identifies_callers=chain.tls is not None and bool(chain.tls.validation),
+            header_policies=header_policies,
         )
 
 

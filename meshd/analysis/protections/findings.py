@@ -21,7 +21,7 @@ from meshd.analysis.protections.gaps import ACCESS_POLICY_KINDS, GapCheck, restr
 from meshd.analysis.protections.placement import find_misplaced, misplaced_finding
 from meshd.analysis.protections.rewrites import rewrite_problems
 from meshd.analysis.protections.routes import RouteCheck
-from meshd.analysis.protections.rules import RuleCheck
+from meshd.analysis.protections.rules import OpenRuleGroups, RuleCheck
 from meshd.analysis.protections.selectors import SelectorCheck
 from meshd.config.compiler.policies.selection import protections_of
 from meshd.config.kinds.problems import Level, Problem
@@ -93,13 +93,15 @@ def _findings(coverage: Coverage, policies: Iterable[Policy], *, with_patches: b
 
 
 def _problems(coverage: Coverage, policies: Iterable[Policy], *, with_patches: bool) -> Iterator[tuple[str, Problem]]:
-    selectors, routes = SelectorCheck(coverage), RouteCheck(coverage)
+    selectors, routes, open_rules = SelectorCheck(coverage), RouteCheck(coverage), OpenRuleGroups(coverage)
     for policy in policies:
         if policy.namespace == coverage.mesh.root_namespace and _is_default(policy):
             continue
         proxies = coverage.selected(policy)
         problems = (
-            _problems_at(coverage, policy, proxies, routes) if proxies else filter(None, [selectors.problem(policy)])
+            _problems_at(coverage, policy, proxies, routes, open_rules)
+            if proxies
+            else filter(None, [selectors.problem(policy)])
         )
         yield from ((str(policy), problem) for problem in (*problems, *caller_problems(coverage, policy)))
     for policy in coverage.mesh.egress_policies:
@@ -113,13 +115,13 @@ def _problems(coverage: Coverage, policies: Iterable[Policy], *, with_patches: b
 
 
 def _problems_at(
-    coverage: Coverage, policy: Policy, proxies: Sequence[KnownProxy], routes: RouteCheck
+    coverage: Coverage, policy: Policy, proxies: Sequence[KnownProxy], routes: RouteCheck, open_rules: OpenRuleGroups
 ) -> list[Problem]:
     # The proxies report a rule that they cannot compile.
     with suppress(ConfigError):
         if restricts_traffic(policy):
             gap = GapCheck(coverage, policy, proxies, routes).problem()
-            return [gap] if gap else [*RuleCheck(coverage, policy, proxies).problems()]
+            return [gap] if gap else [*RuleCheck(coverage, policy, proxies, open_rules).problems()]
     return []
 
 

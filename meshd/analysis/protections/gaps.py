@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
-from itertools import chain
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import Final
 
 import attrs
@@ -13,7 +12,7 @@ from meshd.analysis.analyzers.meshd.protections import COVERS_NO_TRAFFIC, NEEDS_
 from meshd.analysis.analyzers.typos import Names
 from meshd.analysis.protections.coverage import Coverage, Evidence, KnownProxy, Policy, has_targets
 from meshd.analysis.protections.effects import ANY_LABEL, Effect
-from meshd.analysis.protections.entrances import PASSTHROUGH, Entrance, is_incidental
+from meshd.analysis.protections.entrances import PASSTHROUGH, CompiledProxy, Entrance, is_incidental
 from meshd.analysis.protections.routes import OpenRoute, RouteCheck, is_exempt
 from meshd.analysis.protections.selectors import MAX_COMPARED_NAMES
 from meshd.config.compiler.policies.authn import effective_mtls_mode, peer_authentications_for
@@ -55,6 +54,7 @@ class GapCheck:
     _policy: Policy
     _proxies: Sequence[KnownProxy]
     _routes: RouteCheck
+    _open_names: dict[KnownProxy, Names] = attrs.field(factory=dict, init=False)
 
     def problem(self) -> Problem | None:
         """The most important problem."""
@@ -195,32 +195,42 @@ class GapCheck:
         for host in effect.hosts if len(entrances) <= MAX_COMPARED_NAMES else ():
             if ANY_LABEL in host or any(found.host != "*" for gateway in gateways for found in gateway.at_host(host)):
                 continue
-            # A rule for all hosts, such as a general limit, does not replace the one for this host.
-            naming = (other for other in self._effects(proxy) if other.hosts)
-            named = {entrance.host for other in naming for entrance, _ in compiled.covered_at_gateway(other)}
-            open_hosts = {entrance.host for entrance in entrances} - named
-            if similar := Names(open_hosts).misspelt_as(host.partition(":")[0]):
+            if similar := self._open_hosts(proxy).misspelt_as(host.partition(":")[0]):
                 message = f"its scope names {host}, which {proxy} does not serve; did you mean {similar}?"
                 yield COVERS_NO_TRAFFIC.problem(_SPEC, message)
+
+    def _open_hosts(self, proxy: KnownProxy) -> Names:
+        """A rule for all hosts, such as a general limit, does not replace the one for a single host."""
+        if proxy not in self._open_names:
+            compiled = self._coverage.compile(proxy)
+            naming = (effect for effect in self._effects(proxy) if effect.hosts)
+            named = {entrance.host for effect in naming for entrance, _ in compiled.covered_at_gateway(effect)}
+            self._open_names[proxy] = Names({entrance.host for entrance in compiled.entrances} - named)
+        return self._open_names[proxy]
 
     def _gateway_gaps(self, proxy: KnownProxy) -> Iterator[Problem]:
         compiled = self._coverage.compile(proxy)
         if self._policy.kind not in ACCESS_POLICY_KINDS or any(effect.ports for effect in self._effects(proxy)):
             return
-        covered = dict.fromkeys(self._coverage.covered(str(self._policy), proxy))
-        hosts = {entrance.host for entrance in covered} - {"*"}
-        clusters = {cluster for entrance in covered for cluster in entrance.clusters} if compiled.opaque else set()
-        for entrance in compiled.opaque:
-            if not entrance.effects and (entrance.host in hosts or not clusters.isdisjoint(entrance.clusters)):
-                yield _needs_http(proxy, entrance)
-        if any(effect.hosts and not effect.is_unconditional for effect in self._effects(proxy)):
+        names_hosts = any(effect.hosts and not effect.is_unconditional for effect in self._effects(proxy))
+        others = [other for other in self._coverage.gateways if self._is_unselected_twin(other, compiled)]
+        # An ALLOW policy covers all sites, so they are listed only for a comparison.
+        is_compared = names_hosts or others or compiled.unchecked
+        covered = dict.fromkeys(self._coverage.covered(str(self._policy), proxy) if is_compared else ())
+        yield from (_needs_http(proxy, entrance) for entrance in _unchecked_ways(compiled, covered))
+        if names_hosts:
             sites = {entrance.routes_key: entrance for entrance in covered}
             for entrance in sites.values():
                 yield from self._other_names(proxy, entrance, covered)
         yield from map(self._open_route, self._routes.find_open(self._policy, compiled))
-        for other in self._coverage.gateways:
-            if other not in self._proxies and other.evidence is not Evidence.ASSUMED:
-                yield from self._other_gateway(proxy, other, covered)
+        for other in others:
+            yield from self._other_gateway(proxy, other, covered)
+
+    def _is_unselected_twin(self, other: KnownProxy, selected: CompiledProxy) -> bool:
+        """Whether a gateway without this policy serves a Gateway of a selected one."""
+        if other in self._proxies or other.evidence is Evidence.ASSUMED:
+            return False
+        return not selected.gateways.isdisjoint(self._coverage.compile(other).gateways)
 
     def _other_names(self, proxy: KnownProxy, entrance: Entrance, covered: Iterable[Entrance]) -> Iterator[Problem]:
         if all(is_incidental(effect, entrance, covered) for effect in self._effects(proxy)):
@@ -230,13 +240,14 @@ class GapCheck:
             return
         if any(effect.operation.not_hosts for effect in self._effects(proxy)):
             return
-        for twin in self._coverage.compile(proxy).with_same_routes(entrance):
+        compiled = self._coverage.compile(proxy)
+        for twin in compiled.with_same_routes(entrance):
             if twin.host == "*" and SERVICE_ANNOTATION in self._policy.annotations:
                 # Such a Password also covers the routes for all hosts.
                 continue
             if all(is_exempt(self._coverage, name, twin.sample_host, "/") for name in _route_resources(twin)):
                 continue
-            if not self._is_protected(proxy, twin, twin.sample_host):
+            if not self._is_protected(proxy, compiled, twin, twin.sample_host):
                 name = "any other host" if twin.host == "*" else twin.host
                 yield _open_way(
                     f"{proxy} has the same routes for {name}; add it to the scope, or remove it there", twin
@@ -258,29 +269,25 @@ class GapCheck:
 
     def _other_gateway(self, proxy: KnownProxy, other: KnownProxy, covered: Iterable[Entrance]) -> Iterator[Problem]:
         compiled = self._coverage.compile(other)
-        if compiled.gateways.isdisjoint(self._coverage.compile(proxy).gateways):
-            return
         for entrance in covered:
             for twin in compiled.at_host(entrance.sample_host):
                 is_same = (twin.port, twin.clusters) == (entrance.port, entrance.clusters)
-                if is_same and not self._is_protected(proxy, twin, entrance.sample_host):
+                if is_same and not self._is_protected(proxy, compiled, twin, entrance.sample_host):
                     yield _open_way(f"{other} in {other.scope.namespace} also serves {twin}; select it too", twin)
 
-    def _is_protected(self, proxy: KnownProxy, entrance: Entrance, host: str) -> bool:
+    def _is_protected(self, proxy: KnownProxy, gateway: CompiledProxy, entrance: Entrance, host: str) -> bool:
         """Whether this resource is in force for a host, or another one does there what this one does at ``proxy``."""
         own = str(self._policy)
-        others = (resource for resource in entrance.effects if self._coverage.can_replace(resource, own))
-        for resource in chain([own], others):
-            for effect in entrance.effects.get(resource, ()):
-                if not entrance.is_covered(effect, host):
-                    continue
-                # An author who names the host has chosen its protection.
-                if resource == own or effect.hosts:
-                    return True
-                if any(
-                    effect.includes_callers(meant) and effect.includes_paths(meant) for meant in self._effects(proxy)
-                ):
-                    return True
+        if any(entrance.is_covered(effect, host) for effect in entrance.effects.get(own, ())):
+            return True
+        for effect in gateway.effects_for(entrance, host):
+            if not self._coverage.can_replace(effect.resource, own):
+                continue
+            # An author who names the host has chosen its protection.
+            if effect.hosts:
+                return True
+            if any(effect.includes_callers(meant) and effect.includes_paths(meant) for meant in self._effects(proxy)):
+                return True
         return False
 
     def _routed_ports(self, proxy: KnownProxy, effects: Sequence[Effect]) -> Iterator[Problem]:
@@ -317,6 +324,13 @@ def _open_way(way: str, entrance: Entrance | None = None) -> Problem:
 def _route_resources(entrance: Entrance) -> tuple[str, ...]:
     routes = entrance.virtual_host.routes if entrance.virtual_host else ()
     return tuple(dict.fromkeys(route.origin.resource for route in routes))
+
+
+def _unchecked_ways(gateway: CompiledProxy, covered: Collection[Entrance]) -> list[Entrance]:
+    """The entrances without policies that have a host or a destination of the covered ones."""
+    hosts = {entrance.host for entrance in covered} - {"*"}
+    clusters = {cluster for entrance in covered for cluster in entrance.clusters} if gateway.unchecked else set()
+    return [each for each in gateway.unchecked if each.host in hosts or not clusters.isdisjoint(each.clusters)]
 
 
 def _needs_http(proxy: KnownProxy, entrance: Entrance) -> Problem:

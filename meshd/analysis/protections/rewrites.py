@@ -70,10 +70,10 @@ def _host_problems(site: Site, effects: Sequence[Effect]) -> Iterator[Problem]:
 
 def _path_problems(coverage: Coverage, site: Site, resource: str, effects: Sequence[Effect]) -> Iterator[Problem]:
     effects = [effect for effect in effects if _is_for_host(effect, site.host, site.first.entrance.port)]
-    traces = [trace for trace in site.traces(effects) if resource in trace.arrivals]
+    traces = [trace for trace in site.traces(effects) if trace.path_at(resource) is not None]
     protected = _protected_pages(traces, effects)
     for trace in traces:
-        received = trace.arrivals[resource]
+        received = trace.path_at(resource) or ""
         if trace.is_covered_by(resource):
             is_exempt = _exempts(effects, received) and not _names(effects, received)
             if is_exempt and trace.rewritten_by:

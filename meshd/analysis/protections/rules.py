@@ -25,9 +25,9 @@ from meshd.config.kinds.problems import ANY_RESOURCE, Level, Problem
 from meshd.config.kinds.security import Action, AuthorizationPolicy, RequestAuthentication, Rule
 from meshd.config.model.resource import selector_labels
 from meshd.config.yaml.document import Path
-from meshd.policy.authz.index import find_first
+from meshd.grouping import grouped
+from meshd.policy.authz.index import find_candidates
 from meshd.protocol.snapshot.matches import StringMatch
-from meshd.protocol.snapshot.rules import Operation
 from meshd.request.exchange import Exchange
 from meshd.text import first_names
 
@@ -49,6 +49,7 @@ class RuleCheck:
     _coverage: Coverage
     _policy: Policy
     _proxies: Sequence[KnownProxy]
+    _open_rules: OpenRuleGroups
 
     def problems(self) -> Iterator[Problem]:
         """At most one problem of each kind."""
@@ -189,17 +190,15 @@ class RuleCheck:
         undecided = set(range(len(self._policy.resource.rules))) or {-1}
         overriding: dict[int, Effect] = {}
         for proxy, entrance in self._distinct_entrances():
-            by_reach: dict[tuple[bool, bool], _OpenRules] = {}
+            groups = self._open_rules.at(entrance)
+            foreign = [group for group in groups if group.resources != {str(self._policy)}]
+            own = _OpenRules([each for each in entrance.effects.get(str(self._policy), ()) if each.admits_everyone])
             for effect in entrance.effects.get(str(self._policy), ()):
                 if effect.index not in undecided or not effect.rule.includes_port(entrance.port or UNDECLARED_PORT):
                     continue
-                # ``_may_override`` reads no more of an effect than this.
-                reach = (effect.admits_everyone, effect.admits_everyone and effect.has_all_requests)
-                if reach not in by_reach:
-                    by_reach[reach] = _OpenRules(
-                        [each for each in entrance.open_effects if self._may_override(each, effect)]
-                    )
-                if other := self._overriding_effect(effect, by_reach[reach], proxy, entrance):
+                others = [group for group in foreign if self._may_override(group.effects[0], effect)]
+                others += [own] if own.effects and not effect.admits_everyone else []
+                if other := self._overriding_effect(effect, others, proxy, entrance):
                     overriding.setdefault(effect.index, other)
                 else:
                     undecided.discard(effect.index)
@@ -240,26 +239,25 @@ class RuleCheck:
                     yield proxy, entrance
 
     def _overriding_effect(
-        self, effect: Effect, others: _OpenRules, proxy: KnownProxy, entrance: Entrance
+        self, effect: Effect, others: Sequence[_OpenRules], proxy: KnownProxy, entrance: Entrance
     ) -> Effect | None:
         """One of the rules that together admit all requests of a rule, whoever sends them."""
-        if not others.effects:
+        if not others:
             return None
-        is_own = others.resources == {effect.resource}
+        is_own = all(group.resources == {effect.resource} for group in others)
         entrances = self._coverage.compile(proxy).entrances
-        served = [each.sample_host for each in entrances] if proxy.is_gateway and is_own else [ANY_LABEL]
+        served = (each.sample_host for each in entrances) if proxy.is_gateway and is_own else [ANY_LABEL]
         overriding = None
-        for number, request in enumerate(_requests(effect, others.excluding, served, entrance)):
+        for number, request in enumerate(_requests(effect, others, served, entrance)):
             if effect.index < 0 or effect.matches_operation(request):
-                overriding = others.first_matching(request)
+                found = filter(None, (group.first_matching(request, effect) for group in others))
+                overriding = min(found, key=self._open_rules.position, default=None)
                 if overriding is None or number >= MAX_SAMPLES:
                     return None
         return overriding
 
     def _may_override(self, other: Effect, effect: Effect) -> bool:
         """A public path is no restriction, and a public workload is an exception from a wider policy."""
-        if other.resource == effect.resource:
-            return not effect.admits_everyone
         if effect.admits_everyone and (effect.has_all_requests or not other.has_all_requests):
             return False
         exception, root = self._coverage.policy_named(other.resource), self._coverage.mesh.root_namespace
@@ -283,14 +281,51 @@ class RuleCheck:
 
 
 class _OpenRules:
-    """ALLOW rules for all callers, with an index of their operations."""
+    """ALLOW rules for all callers, with an index of their operations, and examples of the values that they exclude."""
 
     def __init__(self, effects: Sequence[Effect]) -> None:
         self.effects = effects
         self.resources = {effect.resource for effect in effects}
-        operations = (effect.operation for effect in effects)
-        self.excluding = [each for each in operations if each.not_hosts or each.not_methods or each.not_paths]
-        self.first_matching = find_first([(each, each.matches_operation, each.operation_keys) for each in effects])
+        operations = [effect.operation for effect in effects]
+        self.hosts = _texts((match for each in operations for match in each.not_hosts), ANY_LABEL)
+        self.methods = _texts((match for each in operations for match in each.not_methods), _ANY_METHOD)
+        self.paths = _texts((match for each in operations for match in each.not_paths), f"/{ANY_LABEL}")
+        self._candidates = find_candidates([effect.operation_keys for effect in effects])
+
+    def first_matching(self, request: Exchange, checked: Effect) -> Effect | None:
+        """The first that admits a request. The public rules of one policy do not override each other."""
+        ignored = checked.resource if checked.admits_everyone else None
+        candidates = (self.effects[position] for position in self._candidates(request))
+        return next((each for each in candidates if each.resource != ignored and each.matches_operation(request)), None)
+
+
+class OpenRuleGroups:
+    """The ALLOW rules for all callers, indexed once for all policies. Those of a group may override the same rules."""
+
+    def __init__(self, coverage: Coverage) -> None:
+        self._coverage = coverage
+        self._groups: dict[Entrance, list[_OpenRules]] = {}
+        self._positions: dict[Effect, int] = {}
+
+    def at(self, entrance: Entrance) -> Sequence[_OpenRules]:
+        """The groups of an entrance."""
+        if entrance not in self._groups:
+            self._positions.update((effect, position) for position, effect in enumerate(entrance.open_effects))
+            groups = grouped((self._reach(effect), effect) for effect in entrance.open_effects)
+            self._groups[entrance] = [*map(_OpenRules, groups.values())]
+        return self._groups[entrance]
+
+    def position(self, effect: Effect) -> int:
+        """Its place among the rules of its entrance."""
+        return self._positions[effect]
+
+    def _reach(self, effect: Effect) -> Hashable:
+        """All that ``RuleCheck._may_override`` reads of the other rule."""
+        policy = self._coverage.policy_named(effect.resource)
+        if policy is None:
+            return None
+        labels = frozenset(selector_labels(policy.resource).items())
+        return effect.has_all_requests, policy.namespace, has_targets(policy), labels
 
 
 def _admits_callers(entrance: Entrance) -> bool:
@@ -307,19 +342,21 @@ def _needs_token(rule: Rule) -> bool:
 
 
 def _requests(
-    effect: Effect, excluding: Sequence[Operation], served: Sequence[str], entrance: Entrance
+    effect: Effect, others: Sequence[_OpenRules], served: Iterable[str], entrance: Entrance
 ) -> Iterator[Exchange]:
     """A request for each combination of the values that the rules distinguish. Unnamed values come first."""
-    own = effect.operation
-    hosts = _texts(own.hosts, ANY_LABEL) or [*served]
-    hosts += _texts((match for each in excluding for match in each.not_hosts), ANY_LABEL)
-    methods = _texts(own.methods, _ANY_METHOD) or [_ANY_METHOD]
-    methods += _texts((match for each in excluding for match in each.not_methods), _ANY_METHOD)
-    paths = _texts(own.paths, f"/{ANY_LABEL}") or [f"/{ANY_LABEL}"]
-    paths += _texts((match for each in excluding for match in each.not_paths), f"/{ANY_LABEL}")
-    port = entrance.port or UNDECLARED_PORT
-    for host, method, path in product(hosts, methods, paths) if entrance.protocol == HTTP else [("", "", "")]:
-        yield sample_request(host, port, path, method=method, is_tls=entrance.is_tls)
+    own, port = effect.operation, entrance.port or UNDECLARED_PORT
+    if entrance.protocol != HTTP:
+        yield sample_request("", port, "", method="", is_tls=entrance.is_tls)
+        return
+    hosts = [_texts(own.hosts, ANY_LABEL) or served, *(group.hosts for group in others)]
+    methods = [_texts(own.methods, _ANY_METHOD) or [_ANY_METHOD], *(group.methods for group in others)]
+    paths = [_texts(own.paths, f"/{ANY_LABEL}") or [f"/{ANY_LABEL}"], *(group.paths for group in others)]
+    # ``product`` would copy the values of all policies, although the first request usually decides.
+    for host in chain(*hosts):
+        for method in chain(*methods):
+            for path in chain(*paths):
+                yield sample_request(host, port, path, method=method, is_tls=entrance.is_tls)
 
 
 def _texts(matches: Iterable[StringMatch], any_text: str) -> list[str]:
@@ -328,7 +365,7 @@ def _texts(matches: Iterable[StringMatch], any_text: str) -> list[str]:
     for match in matches:
         examples = match_examples(match, any_text)
         texts += [*examples, *(example + any_text.lstrip("/") for example in examples)]
-    return texts
+    return [*dict.fromkeys(texts)]
 
 
 def _path_of(effect: Effect) -> Path:

@@ -43,15 +43,17 @@ def _gateway_sites(coverage: Coverage, gateway: KnownProxy) -> Iterator[Site]:
     effects = [effect for listed in compiled.effects.values() for effect in listed if _protects(effect)]
     general = [effect for effect in effects if not effect.hosts]
     specific = grouped(
-        (place, effect) for effect in effects if effect.hosts for place in compiled.covered_at_gateway(effect)
+        (place, effect) for effect in effects if effect.hosts for place in compiled.named_at_gateway(effect)
     )
     places = [(entrance, entrance.sample_host) for entrance in compiled.entrances]
+    clusters = dict.fromkeys(name for each in compiled.entrances if each.protocol == HTTP for name in each.clusters)
+    hops = {cluster: _sidecar_of(coverage, cluster) for cluster in clusters}
     for entrance, host in dict.fromkeys([*places, *specific]):
         if entrance.protocol != HTTP:
             continue
         own = [effect for effect in general if effect in entrance.effects.get(effect.resource, ())]
         first = Hop(entrance, [*own, *specific.get((entrance, host), ())])
-        sidecars = {cluster: hop for cluster in entrance.clusters if (hop := _sidecar_of(coverage, cluster))}
+        sidecars = {cluster: hop for cluster in entrance.clusters if (hop := hops[cluster])}
         yield Site(host, first, sidecars)
 
 

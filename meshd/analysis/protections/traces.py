@@ -17,6 +17,7 @@ from meshd.analysis.protections.effects import Effect, Judged, sample_request
 from meshd.analysis.protections.entrances import Entrance
 from meshd.analysis.protections.examples import ANY_TEXT, match_examples, regex_examples
 from meshd.net.http.headers import RequestHead
+from meshd.policy.authz.index import Candidates, find_candidates
 from meshd.protocol.snapshot.filters import HeaderPolicies, HeaderRule
 from meshd.protocol.snapshot.listener import HttpManager
 from meshd.protocol.snapshot.matches import Recorder, RouteMatch
@@ -57,9 +58,13 @@ class Trace:
     is_answered: bool = False
     """Whether a filter has responded."""
     rewritten_by: str = ""
-    arrivals: dict[str, str] = attrs.field(factory=dict)
-    """The resources of the proxies that it has passed, each with the path that its proxy received."""
+    arrivals: list[tuple[Collection[str], str]] = attrs.field(factory=list)
+    """For each proxy that it has passed, its resources and the path that it received."""
     covered_by: set[Effect] = attrs.field(factory=set)
+
+    def path_at(self, resource: str) -> str | None:
+        """The path that the first proxy with a resource received; None if it has passed no such proxy."""
+        return next((path for resources, path in self.arrivals if resource in resources), None)
 
     def is_covered_by(self, resource: str) -> bool:
         """Whether a protection has judged the request."""
@@ -80,7 +85,7 @@ class Trace:
 
     def copy(self) -> Trace:
         """An independent copy, for one of several destinations."""
-        return attrs.evolve(self, paths=[*self.paths], arrivals={**self.arrivals}, covered_by={*self.covered_by})
+        return attrs.evolve(self, paths=[*self.paths], arrivals=[*self.arrivals], covered_by={*self.covered_by})
 
     def __str__(self) -> str:
         return f"{self.rewritten_by} rewrites {self.paths[0]} to {self.paths[-1]}"
@@ -92,19 +97,44 @@ class Hop:
 
     entrance: Entrance
     effects: Sequence[Effect]
+    _samples: dict[tuple[Effect, ...], Samples] = attrs.field(factory=dict, init=False)
+
+    def effects_for(self, host: str) -> Sequence[Effect]:
+        """Those that may apply to a request that arrives with a host. Many sites can share a sidecar."""
+        may_change_host = self.entrance.virtual_host is not None or self._header_rules
+        if may_change_host:
+            return self.effects
+        return [self.effects[position] for position in self._candidates(sample_request(host, self.entrance.port))]
 
     @cached_property
-    def _samples(self) -> Samples:
-        policies = [spec for spec in self.entrance.filters if isinstance(spec, HeaderPolicies) and self._header_rules]
+    def _candidates(self) -> Candidates:
+        return find_candidates([effect.host_keys for effect in self.effects])
+
+    @cached_property
+    def _resources(self) -> set[str]:
+        return {effect.resource for effect in self.effects}
+
+    def _samples_for(self, host: str) -> Samples:
+        effects = tuple(self.effects_for(host))
+        if effects not in self._samples:
+            self._samples[effects] = self._build_samples(effects)
+        return self._samples[effects]
+
+    def _build_samples(self, effects: Sequence[Effect]) -> Samples:
+        policies = self.entrance.header_policies if self._header_rules else ()
         host = self.entrance.virtual_host
-        filters: Any = (*policies, *self.effects)
+        filters: Any = (*policies, *effects)
         has_locations = host is not None and any(map(_locations, host.routes))
         return Samples(HttpManager(filters=filters, records_headers=has_locations), host, _build_probes)
 
     @cached_property
     def _header_rules(self) -> list[HeaderRule]:
-        policies = (spec for spec in self.entrance.filters if isinstance(spec, HeaderPolicies))
-        return [rule for spec in policies for rule in spec.rules if rule.prefix or rule.regex or rule.host]
+        return [
+            rule
+            for spec in self.entrance.header_policies
+            for rule in spec.rules
+            if rule.prefix or rule.regex or rule.host
+        ]
 
     @cached_property
     def templates(self) -> list[Sample]:
@@ -127,12 +157,11 @@ class Hop:
         """The request at each destination of its route, whatever the weight is. A sidecar has one destination."""
         exchange = sample_request(trace.host, self.entrance.port, trace.paths[-1], is_tls=self.entrance.is_tls)
         _meet_conditions(exchange, match)
-        for effect in self.effects:
-            trace.arrivals.setdefault(effect.resource, trace.paths[-1])
+        trace.arrivals.append((self._resources, trace.paths[-1]))
         judged = Judged()
         exchange.set_state(judged)
         exchange.set_state(trace)
-        walk, reply = self._samples.walk(exchange)
+        walk, reply = self._samples_for(trace.host).walk(exchange)
         trace.covered_by |= judged
         trace.is_answered = trace.is_answered or reply is not None
         if self.entrance.virtual_host is None:
@@ -202,8 +231,9 @@ class Site:
 
     @property
     def effects(self) -> list[Effect]:
-        """Those of all its proxies."""
-        return [effect for hop in (self.first, *self.sidecars.values()) for effect in hop.effects]
+        """Those of all its proxies that may apply to its host."""
+        later = (effect for hop in self.sidecars.values() for effect in hop.effects_for(self.host))
+        return [*self.first.effects, *later]
 
     @cached_property
     def templates(self) -> list[Sample]:
