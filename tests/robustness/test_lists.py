@@ -104,6 +104,4 @@ def test_each_example_is_valid() -> None:
 def test_a_start_grows_with_the_items(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("meshd.envoy.routes.servers.MAX_LISTED_SERVERS", 1)
     found = [f"{example}\n  {line}" for example in combined(BY_KIND[kind]) for line in quadratic_lines(example)]
-    # Each header that patches add to the same route is merged with the earlier ones, which requests have few of.
-    found = [each for each in found if "model/patches/headers.py" not in each]
     assert not found, "\n".join(found)

@@ -11,6 +11,7 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
+from itertools import filterfalse
 from typing import Any, Final, TypeVar
 
 import attrs
@@ -212,6 +213,17 @@ def _apply_changes(part: Part, effects: Iterable[Any]) -> Part:
         if _changes_part(each, type(part)):
             new = each.function(new, *each.arguments)
     return part if new == part else new
+
+
+def _accumulates(effect: object) -> bool:
+    return isinstance(effect, Change) and effect.accumulates
+
+
+def _accumulated_changes(effects: Iterable[Any]) -> Iterator[Change]:
+    """One change for all that accumulate with the same function."""
+    changes = filter(_accumulates, effects)
+    arguments = grouped(((each.part, each.function), argument) for each in changes for argument in each.arguments)
+    return (Change(part, function, tuple(listed)) for (part, function), listed in arguments.items())
 
 
 def _effects(patches: Iterable[TranslatedPatch]) -> Iterator[Any]:
@@ -476,7 +488,8 @@ class _Patcher:
             # A patch may change the name or the action that later ones match.
             if refusals.matches_route(_routes(each), route):
                 patches.append(each)
-                route = _apply_changes(route, each.effects)
+                route = _apply_changes(route, filterfalse(_accumulates, each.effects))
+        route = _apply_changes(route, _accumulated_changes(_effects(patches)))
         self.usage.matched.update(patches)
         self.usage.applied.update(each for each in patches if _has_its_filter(each, inserted))
         for name, patch in _disabled_builtin_filters(patches) if self._direction is not Direction.OUTBOUND else ():

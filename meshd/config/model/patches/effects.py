@@ -123,6 +123,9 @@ class Change:
     function: Callable[..., Any]
     """A function of a module, because a lambda would differ in each translation."""
     arguments: tuple[Hashable, ...] = ()
+    accumulates: bool = False
+    """Whether one last call gets the arguments of all changes of a route with this function, so that a growing list is
+    not copied for each patch. No match and no other change may depend on its result."""
 
 
 def _evolve(part: Any, *fields: tuple[str, Hashable]) -> Any:

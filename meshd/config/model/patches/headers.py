@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
 from meshd.config.model.patches.values import Message
@@ -25,34 +26,51 @@ def read_header_operations(message: Message, add_field: str, remove_field: str =
         ConfigError: A name or a value is invalid.
     """
     removed = message.texts(remove_field) if remove_field else ()
-    operations = HeaderOperations(remove=tuple(each.lower() for each in removed))
+    steps = [HeaderOperations(remove=tuple(each.lower() for each in removed))]
     for option in message.messages(add_field):
         header = option.message("header")
         line = (header.text("key").lower(), header.text("value"))
         option.only_off("keep_empty_value")
         field = _FIELDS[option.choice("append_action", _FIELDS, _APPEND)]
         lines: dict[str, Any] = {field if option.flag("append", default=True) else "set": (line,)}
-        operations = combine_operations(operations, HeaderOperations(**lines))
+        steps.append(HeaderOperations(**lines))
+    operations = combine_operations(steps)
     check_operations(operations, request=add_field.startswith("request"))
     return operations
 
 
-def combine_operations(first: HeaderOperations, second: HeaderOperations) -> HeaderOperations:
-    """The changes that have the result of both, one after the other."""
-    replaced = {name.lower() for name in (*second.remove, *(name for name, _ in second.set))}
-    added = {name.lower() for name, _ in (*first.add, *first.add_if_absent)}
-    # These run before the additions of the first changes, which make sure that the header is present.
-    certain = tuple(line for line in second.set_if_present if line[0] in added - replaced)
-    replaced.update(name for name, _ in certain)
-    appended = {name.lower() for name, _ in first.add} - replaced
+def combine_operations(steps: Sequence[HeaderOperations]) -> HeaderOperations:
+    """The changes that have the result of all steps, one after the other."""
+    numbered: dict[str, list[tuple[int, tuple[str, str]]]] = {field: [] for field in _FIELDS.values()}
+    last_replaced: dict[str, int] = {}
+    added: set[str] = set()
+    appended: set[str] = set()
+    for number, step in enumerate(steps):
+        replaced = {name.lower() for name in step.remove} | _names(step.set)
+        added -= replaced
+        # These run before the additions of the earlier steps, which make sure that the header is present.
+        certain = [line for line in step.set_if_present if line[0] in added]
+        replaced |= _names(certain)
+        last_replaced.update(dict.fromkeys(replaced, number))
+        added -= replaced
+        appended -= replaced
+        absent = [line for line in step.add_if_absent if line[0] not in appended]
+        new = {
+            "set": (*step.set, *certain),
+            "add": step.add,
+            "set_if_present": step.set_if_present,
+            "add_if_absent": absent,
+        }
+        for field, lines in new.items():
+            numbered[field] += ((number, line) for line in lines)
+        added |= _names((*step.add, *absent))
+        appended |= _names(step.add)
+    kept = {
+        field: tuple(line for number, line in lines if number >= last_replaced.get(line[0].lower(), 0))
+        for field, lines in numbered.items()
+    }
+    return HeaderOperations(tuple(dict.fromkeys(name for step in steps for name in step.remove)), **kept)
 
-    def kept(lines: tuple[tuple[str, str], ...]) -> tuple[tuple[str, str], ...]:
-        return tuple(line for line in lines if line[0].lower() not in replaced)
 
-    return HeaderOperations(
-        tuple(dict.fromkeys((*first.remove, *second.remove))),
-        (*kept(first.set), *second.set, *certain),
-        (*kept(first.add), *second.add),
-        (*kept(first.set_if_present), *second.set_if_present),
-        (*kept(first.add_if_absent), *(line for line in second.add_if_absent if line[0] not in appended)),
-    )
+def _names(lines: Iterable[tuple[str, str]]) -> set[str]:
+    return {name.lower() for name, _ in lines}

@@ -49,14 +49,13 @@ def _read_headers(value: Message) -> Iterator[Effect]:
     request = read_header_operations(value, "request_headers_to_add", "request_headers_to_remove")
     response = read_header_operations(value, "response_headers_to_add", "response_headers_to_remove")
     if (request, response) != (HeaderOperations(), HeaderOperations()):
-        yield Change(Route, _with_headers, (request, response))
+        yield Change(Route, _with_headers, ((request, response),), accumulates=True)
 
 
-def _with_headers(route: Route, request: HeaderOperations, response: HeaderOperations) -> Route:
+def _with_headers(route: Route, *changes: tuple[HeaderOperations, HeaderOperations]) -> Route:
+    requests, responses = zip((route.request_headers, route.response_headers), *changes, strict=True)
     return attrs.evolve(
-        route,
-        request_headers=combine_operations(route.request_headers, request),
-        response_headers=combine_operations(route.response_headers, response),
+        route, request_headers=combine_operations(requests), response_headers=combine_operations(responses)
     )
 
 
