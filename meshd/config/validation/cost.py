@@ -21,10 +21,11 @@ class ResourceLimits:
     """The limits of one resource. At a limit, its compilation takes one to three seconds."""
 
     size: int = 12 * MIB
-    """The size of `spec`. A routing rule is copied for each of its matches, and at sidecars also for each host, so each
-    copy counts."""
+    """The size of `spec`. A routing rule is copied for each of its matches, so each copy counts. The next limit
+    names further copies."""
     routes: int = 20_000
-    """The number of matches in all routing rules. For sidecars, it is multiplied by the number of hosts."""
+    """The number of matches in all routing rules. It is multiplied by the hosts of a VirtualService for sidecars, and
+    by the parents and the hostnames of an HTTPRoute or a GRPCRoute."""
     clusters: int = 2_048
     """The number of a service's hosts or addresses, multiplied by the number of its ports. The same limit applies to
     the subsets of a DestinationRule."""
@@ -71,14 +72,23 @@ def _costs(kind: str, spec: Mapping[str, Any]) -> Iterator[_Cost]:
         addresses = {(str(each.get("bind")), str(each["port"].get("number"))) for each in servers}
         yield "servers", "the servers have {} different ports", len(addresses), LIMITS.ports
     for field, match in _RULE_FIELDS.get(kind, ()):
-        # At a gateway, the hosts of a VirtualService share their routes.
-        copies = _count(spec, "hosts") if "mesh" in (spec.get("gateways") or ("mesh",)) else 1
+        copies = _copies(kind, spec)
         rules = _objects(spec, field)
         routes = sum(_count(rule, match) for rule in rules)
         yield field, "the matches expand to {} routes across all hosts", copies * routes, LIMITS.routes
         size = sum(_size(rule.get(match)) + _count(rule, match) * _size({**rule, match: None}) for rule in rules)
         yield field, "each match and host gets a copy of its rule, which needs {} bytes", copies * size, LIMITS.size
     yield "", "this has {} bytes", _size(spec), LIMITS.size
+
+
+def _copies(kind: str, spec: Mapping[str, Any]) -> int:
+    """How many hosts get their own copy of the routing rules."""
+    if kind == "VirtualService":
+        # At a gateway, the hosts of a VirtualService share their routes.
+        return _count(spec, "hosts") if "mesh" in (spec.get("gateways") or ("mesh",)) else 1
+    parents, hostnames = _objects(spec, "parentRefs"), _count(spec, "hostnames")
+    # Sidecars ignore the hostnames.
+    return sum(1 if each.get("kind") in ("Service", "ServiceEntry") else hostnames for each in parents or [{}])
 
 
 def _objects(parent: Mapping[str, Any], field: str) -> list[dict[str, Any]]:

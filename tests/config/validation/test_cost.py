@@ -11,6 +11,7 @@ from tests.support.builders.resources import resource
 HOSTS = [f"h{each}.test" for each in range(100)]
 PORTS = [{"number": each, "name": f"p{each}", "protocol": "HTTP"} for each in range(1, 258)]
 RULE = {"match": [{"uri": {"prefix": "/"}}] * 201, "directResponse": {"status": 200}}
+ROUTE = {"parentRefs": [{"name": "a"}], "hostnames": HOSTS, "rules": [{"matches": [{}] * 201}]}
 
 
 @pytest.mark.parametrize(
@@ -21,6 +22,9 @@ RULE = {"match": [{"uri": {"prefix": "/"}}] * 201, "directResponse": {"status": 
         ("Gateway", {"servers": [{"port": each, "hosts": ["*"]} for each in PORTS]}, "257 different ports"),
         ("VirtualService", {"hosts": HOSTS, "http": [RULE]}, "20,100 routes"),
         ("VirtualService", {"hosts": ["a"], "http": [RULE | {"name": "é" * 11_000}]}, "a copy of its rule"),
+        ("HTTPRoute", ROUTE, "20,100 routes"),
+        ("GRPCRoute", ROUTE, "20,100 routes"),
+        ("HTTPRoute", ROUTE | {"hostnames": HOSTS[:50], "parentRefs": [{"name": "a"}, {"name": "b"}]}, "20,100 routes"),
     ],
 )
 def test_a_product_is_limited(kind, spec, words):
@@ -32,6 +36,11 @@ def test_a_product_is_limited(kind, spec, words):
 def test_the_hosts_of_a_gateway_share_their_routes():
     lines = problem_lines(resource("VirtualService", "a", {"hosts": HOSTS, "gateways": ["a"], "http": [RULE]}))
     assert not [each for each in lines if each.startswith("error")]
+
+
+def test_hostnames_do_not_multiply_the_routes_of_sidecars():
+    spec = ROUTE | {"parentRefs": [{"group": "", "kind": "Service", "name": "a"}]}
+    assert not [each for each in problem_lines(resource("HTTPRoute", "a", spec)) if "the limit is" in each]
 
 
 def test_a_rule_with_too_many_subsets_keeps_its_tls():
