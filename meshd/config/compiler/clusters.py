@@ -9,7 +9,7 @@ and ``pilot/pkg/networking/util`` (``MergeSubsetTrafficPolicy``).
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 import attrs
@@ -249,10 +249,24 @@ def compile_clusters(
     problems = {}
     if service.split is not None:
         problems = {subset.name: service.split.subset_problem(subset.labels) for subset in merged.subsets}
-    builder = _ClusterBuilder(service, client, tls_client, rules, versions, problems)
+    builder = _ClusterBuilder(service, client, tls_client, _rules_by_subset(rules), versions, problems)
     clusters = tuple(builder.cluster(*each) for each in _cluster_policies(service, merged))
     closed = closed_clusters(service, rules)
     return tuple(closed_cluster(each, closed[each.name]) if each.name in closed else each for each in clusters)
+
+
+def _rules_by_subset(
+    rules: Sequence[NamedResource[DestinationRule]],
+) -> dict[str, Sequence[NamedResource[DestinationRule]]]:
+    """The rules of each subset's clusters, with all rules for "". A subset has only those that define its settings."""
+    with_policy = (index for index, rule in enumerate(rules) if rule.resource.trafficPolicy and not rule.gateway_api)
+    shared = {0, next(with_policy, 0), *(index for index, rule in enumerate(rules) if rule.gateway_api)}
+    by_subset = {"": rules}
+    for index, rule in enumerate(rules):
+        own = [rules[each] for each in sorted({*shared, index})]
+        for subset in rule.resource.subsets:
+            by_subset.setdefault(subset.name, own)
+    return by_subset
 
 
 def closed_clusters(service: Service, rules: tuple[NamedResource[DestinationRule], ...]) -> dict[str, str]:
@@ -396,7 +410,8 @@ class _ClusterBuilder:
     service: Service
     client: Client
     tls_client: TlsClientProperties
-    rules: tuple[NamedResource[DestinationRule], ...]
+    rules: Mapping[str, Sequence[NamedResource[DestinationRule]]]
+    """By subset."""
     versions: Mapping[str, str]
     """The label ``version`` of each subset."""
     problems: Mapping[str, str]
@@ -447,12 +462,15 @@ class _ClusterBuilder:
             dynamic_dns=service.dynamic and simple is not SimpleLB.PASSTHROUGH,
             dns_refresh=self.client.dns_refresh if service.source is Source.DNS else 0.0,
             tls_reason=reason,
-            rules=tuple(str(rule) for rule in self.rules),
+            rules=tuple(str(rule) for rule in self._rules_of(subset)),
             health_problem=_NO_LOCAL_WORKLOAD if service.same_node else self.problems.get(subset, ""),
         )
 
+    def _rules_of(self, subset: str) -> Sequence[NamedResource[DestinationRule]]:
+        return self.rules.get(subset, self.rules[""])
+
     def _tls(self, port: int, subset: str, policy: TrafficPolicy) -> tuple[UpstreamTls | None, str]:
-        if policy.tls is not None or (of_backend := backend_tls(self.rules, port)) is None:
+        if policy.tls is not None or (of_backend := backend_tls(self._rules_of(subset), port)) is None:
             return upstream_tls(self.service, port, subset, policy.tls, self.tls_client)
         settings, rule = of_backend
         tls, reason = upstream_tls(self.service, port, subset, settings, attrs.evolve(self.tls_client, rule=rule))
