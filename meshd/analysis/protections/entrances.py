@@ -261,9 +261,9 @@ def _key_values(key: Key, entrance: Entrance) -> Iterable[Hashable]:
 
 def is_incidental(effect: Effect, entrance: Entrance, entrances: Iterable[Entrance]) -> bool:
     """Whether an effect applies at ``*`` only for hosts that lead to other services at their own port."""
-    hosts = {host.partition(":")[0] for host in effect.hosts}
-    if entrance.host != "*" or not hosts:
+    if entrance.host != "*" or not effect.hosts:
         return False
+    hosts = {host.partition(":")[0] for host in effect.hosts}
     own = [other for other in entrances if other.host in hosts and other.clusters]
     has_other_services = all(set(other.clusters).isdisjoint(entrance.clusters) for other in own)
     return has_other_services and hosts == {other.host for other in own}

@@ -54,15 +54,13 @@ def conflicting_authorizers(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds workloads with two external authorizers. Istio then denies all their requests."""
     custom = [each for each in context.all(AuthorizationPolicy) if _provider_name(each)]
     by_scope = grouped(((document.namespace, _selector_labels(document)), document) for document in custom)
+    providers = {scope: grouped((_provider_name(each), each) for each in listed) for scope, listed in by_scope.items()}
     root = context.mesh.root_namespace
     for document in custom:
         namespace, labels, provider = document.namespace, _selector_labels(document), _provider_name(document)
-        overlapping = [
-            *by_scope.get((namespace, labels), ()),
-            *(by_scope.get((namespace, ()), ()) if labels else ()),
-            *(by_scope.get((root, ()), ()) if namespace != root else ()),
-        ]
-        others = sorted({each.qualified_name for each in overlapping if _provider_name(each) != provider})
+        scopes = {(namespace, labels), (namespace, ()), (root, ())}
+        rivals = (listed for scope in scopes for name, listed in providers.get(scope, {}).items() if name != provider)
+        others = sorted({each.qualified_name for listed in rivals for each in listed})
         if others:
             message = (
                 f"its workloads deny every request that a CUSTOM policy matches: AuthorizationPolicy {', '.join(others)} uses "
