@@ -284,7 +284,8 @@ def check_bindings(context: AnalyzerContext, document: Document) -> Iterator[Pro
 
 def _unused_reason(document: Document, servers: list[_BoundServer]) -> str:
     """Why none of the servers for its hosts uses a rule of a VirtualService; "" if one does."""
-    routing = [each for each in servers if each.admitted and not _is_redirected(each, servers)]
+    redirected = _redirected_hosts(servers)
+    routing = [each for each in servers if each.admitted and not _is_redirected(each, redirected)]
     if any(_uses_any_rule(each.gateway, each.server, document) for each in routing):
         return ""
     written = [each for each in RuleType if getattr(document.resource, each.value)]
@@ -298,20 +299,22 @@ def _unused_reason(document: Document, servers: list[_BoundServer]) -> str:
     return f"no server for its hosts uses {written[0].value} rules; {_hint(written[0], in_mesh=False)}"
 
 
-def _is_redirected(bound: _BoundServer, servers: list[_BoundServer]) -> bool:
+def _place(bound: _BoundServer) -> Hashable:
+    return bound.gateway.key, bound.server.port.number, bound.server.bind
+
+
+def _redirected_hosts(servers: list[_BoundServer]) -> set[tuple[Hashable, str]]:
+    return {(_place(each), host) for each in servers if _redirects(each.server) for host in each.common_hosts}
+
+
+def _is_redirected(bound: _BoundServer, redirected: set[tuple[Hashable, str]]) -> bool:
     """Whether a server redirects the hosts of a VirtualService, or another server of its port does.
 
     A server redirects its hosts even if it does not admit the namespace of the VirtualService.
     """
     if server_kind(bound.server) != HTTP:
         return False
-    place = (bound.gateway, bound.server.port.number, bound.server.bind)
-    redirected = (
-        each.common_hosts
-        for each in servers
-        if _redirects(each.server) and (each.gateway, each.server.port.number, each.server.bind) == place
-    )
-    return _redirects(bound.server) or bound.common_hosts.issubset(chain.from_iterable(redirected))
+    return _redirects(bound.server) or all((_place(bound), host) in redirected for host in bound.common_hosts)
 
 
 @analyzer("meshd.GatewayExports", "gateways see the VirtualServices that name them", UNUSED_AT_GATEWAY, delayed=True)
