@@ -58,7 +58,9 @@ def _gateway_sites(coverage: Coverage, gateway: KnownProxy) -> Iterator[Site]:
 
 
 def _protects(effect: Effect) -> bool:
-    """An ALLOW rule closes only the paths that it excludes."""
+    """An ALLOW rule closes only the paths that it excludes, and a HeaderPolicy closes none."""
+    if effect.resource.startswith("HeaderPolicy "):
+        return False
     return effect.matching is not Matching.ALLOW or bool(effect.operation.not_paths)
 
 

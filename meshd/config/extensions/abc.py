@@ -6,7 +6,7 @@ its functions.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Protocol
 
 import attrs
@@ -32,14 +32,14 @@ class CompiledFilters:
     endpoints: tuple[EndpointGroup, ...] = ()
     secrets: tuple[str, ...] = ()
 
+    @classmethod
+    def joined(cls, parts: Iterable[CompiledFilters]) -> CompiledFilters:
+        """All parts in their order. Unlike ``sum``, this copies each filter once."""
+        columns = zip(*(attrs.astuple(part, recurse=False) for part in parts), strict=True)
+        return cls(*(tuple(item for items in column for item in items) for column in columns))
+
     def __add__(self, other: CompiledFilters) -> CompiledFilters:
-        return CompiledFilters(
-            self.http + other.http,
-            self.tcp + other.tcp,
-            self.clusters + other.clusters,
-            self.endpoints + other.endpoints,
-            self.secrets + other.secrets,
-        )
+        return self.joined((self, other))
 
 
 @attrs.frozen

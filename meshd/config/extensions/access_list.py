@@ -164,7 +164,7 @@ def _compile(policies: Sequence[NamedResource[AccessList]], compiler: Compiler) 
         rule = compiler.rule(policy, scope_of(policy.resource)) or filters.AuthorizationRule()
         by_scope.setdefault(rule, []).append(policy)
     groups = (group for of_scope in by_scope.values() for group in _alternatives(of_scope))
-    return sum((_compile_scope(group, compiler) for group in groups), CompiledFilters())
+    return CompiledFilters.joined(_compile_scope(group, compiler) for group in groups)
 
 
 def _alternatives(policies: Sequence[NamedResource[AccessList]]) -> list[list[NamedResource[AccessList]]]:

@@ -229,11 +229,11 @@ def _compile(policies: Sequence[NamedResource[RateLimit]], compiler: Compiler) -
         for policy in policies
         for index, limit in enumerate(policy.resource.limits)
     )
-    compiled = CompiledFilters(http=(filters.RateLimits(limits),) if limits else ())
+    parts = [CompiledFilters(http=(filters.RateLimits(limits),) if limits else ())]
     for policy in policies:
         if policy.resource.service is not None:
-            compiled += _compile_service(policy, policy.resource.service, compiler)
-    return compiled
+            parts.append(_compile_service(policy, policy.resource.service, compiler))
+    return CompiledFilters.joined(parts)
 
 
 def _compile_limit(policy: NamedResource[RateLimit], index: int, limit: Limit, compiler: Compiler) -> filters.RateLimit:
