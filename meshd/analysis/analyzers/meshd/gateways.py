@@ -713,12 +713,13 @@ def ambiguous_destination_ports(context: AnalyzerContext, document: Document) ->
             continue
         rule = getattr(document.resource, str(path[1]))[path[2]]
         servers = _bound_servers(context, document) or []
+        redirected = _redirected_hosts(servers)
         gateway_ports = {
             each.server.port.number
             for each in servers
             if each.admitted
             and rule_type_of(each.server) is RuleType(path[1])
-            and not _is_redirected(each, servers)
+            and not _is_redirected(each, redirected)
             and _uses_rule(each.gateway, each.server, document, rule)
         }
         if missing := sorted(gateway_ports.difference(listed_host.ports)):
