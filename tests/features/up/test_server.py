@@ -234,5 +234,6 @@ def test_each_checkout_has_its_own_processes(tmp_path):
             assert second.run_meshd("logs", "job") == (0, "start other\n" * 2)
             (other / "Procfile").write_text("job\n")
             for directory in (other, other / "src"):
-                result = run_command([*MESHD, "up", "--", "printenv", "NAME"], cwd=directory, env=environment(other))
-                assert (result.returncode, result.stdout) == (0, "other\n"), result.stderr
+                result = run_command([*MESHD, "up", "--", "true"], cwd=directory, env=environment(other))
+                assert result.returncode == 0, result.stderr
+                assert f"already runs in {other}," in result.stderr
