@@ -120,7 +120,7 @@ async def main(proxies: int) -> None:
         scopes=ChangeScopes(),
         mesh=lambda: None,
     )
-    recorded = RecordedCallsApi(None, clock, lambda: None, ComparedNames, evaluate=None)  # type: ignore[arg-type]
+    recorded = RecordedCallsApi(None, clock, lambda: None, ComparedNames, None, lambda: 0.0)  # type: ignore[arg-type]
     api = ServiceGraphApi(calls, nodes, polling, clock, None, recorded, activity, tuple)
     for number in range(proxies):
         said = Registration(service=f"workload-{number}", labels=(("version", "v1"),))

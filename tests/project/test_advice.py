@@ -35,6 +35,7 @@ ONLY_WITH_KUBERNETES = {
     "config/yaml/parser.py": "a template of a chart",
     "control/health/capture.py": "the DaemonSet",
     "control/instances/kubernetes.py": "the fault of a pod",
+    "control/instances/missing.py": "a controller that cannot create its pods",
 }
 CHOSEN_BY_PLATFORM = (
     "cli/istioctl.py",

@@ -69,7 +69,7 @@ class RecordedCallsApi:
     _names: Callable[[], ComparedNames]
     evaluate: Evaluate
     """Evaluates calls for an operator."""
-    _proposal_delay: Callable[[], float] = lambda: 0.0
+    _proposal_delay: Callable[[], float]
     """Returns the seconds that a proposal waits for the reports of the latest calls."""
     record: CallRecord = attrs.field(factory=CallRecord, init=False)
     route_reports: RouteReports = attrs.field(factory=RouteReports, init=False)

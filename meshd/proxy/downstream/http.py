@@ -320,7 +320,8 @@ class HttpConnection:
         head = exchange.request
         if self.bound_service and (refusal := self._refuse_foreign_site(exchange)) is not None:
             return refusal
-        authority, target = head.authority, head.target
+        authority = head.authority
+        target = head.target
         metadata, exchange.client_id, exchange.overrides, path_error = self._forwarding.prepare(
             exchange, manager.normalize
         )

@@ -586,7 +586,7 @@ async def test_recorded_calls_at_the_operators_port(tmp_path: Path, nursery: tri
     async def evaluate(_calls: object, asked: TrafficRequest) -> bytes:
         return asked.files[0].text.encode()
 
-    calls = RecordedCallsApi(None, WallClock(), lambda: None, ComparedNames, evaluate)
+    calls = RecordedCallsApi(None, WallClock(), lambda: None, ComparedNames, evaluate, lambda: 0.0)
     control = await start_control(tmp_path, nursery, calls=calls)
     asked = write(TrafficRequest(files=(SentText("a", "x" * 2_000_000),)))
     assert await ask_operators(control, "/debug/traffic", method=b"POST", body=asked) == (200, b"x" * 2_000_000)

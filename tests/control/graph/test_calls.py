@@ -27,7 +27,7 @@ NOW = 1_800_000_000.0
 
 
 def api(path: Path | None = None) -> RecordedCallsApi:
-    return RecordedCallsApi(path, lambda: NOW, lambda: None, ComparedNames, None)
+    return RecordedCallsApi(path, lambda: NOW, lambda: None, ComparedNames, None, lambda: 0.0)
 
 
 @pytest.mark.parametrize(

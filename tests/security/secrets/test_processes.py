@@ -57,7 +57,7 @@ ARGUMENTS = {
 """The commands that show resources or requests. Those with ``--output`` also run with JSON."""
 OTHER_COMMANDS = {
     "servers, whose logs are searched": "control, sidecar, gateway, run, agent, demo, up",
-    "they show the output of `up`": "restart, logs, attach",
+    "they show the output of `up`": "restart, logs, attach, down",
     "counts and names only": "top, propose sidecars, propose timeouts, propose outlier-detection, propose enforce, "
     "rollout deploy, rollout status, rollout start, rollout promote, rollout abort, rollout retry, unpublish, forget, "
     "accept-loss, reload, notify test, prometheus, restore, state load, state save, state mirror, token list, "

@@ -110,7 +110,7 @@ def make_api_context(state, wall_clock, *, containers=None, **given) -> ApiConte
         "peers": Peers(DirectoryRoster(state / "peers", wall_clock), lambda: Peer("")),
         "ordered": CertificateOrders(LocalCertificates(state / "local-ca", wall_clock), None),
         "features": (),
-        "calls": UncountedCalls(None, wall_clock, lambda: None, ComparedNames, Unused()),
+        "calls": UncountedCalls(None, wall_clock, lambda: None, ComparedNames, Unused(), lambda: 0.0),
     }
     parts = defaults | given
     inventory = inventory_of(parts["nodes"], parts["graph"], wall_clock, containers=containers)
