@@ -36,6 +36,7 @@ LIMITS = (
     "meshd.control.staleness.stamps.MAX_VERSIONS",
     "meshd.control.store.changes.MAX_CHANGES",
     "meshd.net.timers.MAX_RECENT_TIMERS",
+    "meshd.analysis.analyzers.index.MAX_CACHED_RULES",
     "meshd.net.timers.SWEEP_THRESHOLD",
     "meshd.protocol.snapshot.merkle.MAX_CACHED_JOINS",
     "meshd.telemetry.calls.counter.MAX_CACHED_REQUESTS",

@@ -21,6 +21,7 @@ import attrs
 from meshd.analysis.analyzers.fields import is_for_sidecars
 from meshd.analysis.analyzers.groups import GroupIndex, Resources
 from meshd.analysis.analyzers.typos import Names
+from meshd.caches import put_or_reset
 from meshd.config.compiler.policies.authn import PeerAuthenticationIndex, effective_mtls_mode
 from meshd.config.kinds.fields import Labels, Map, UntypedResource
 from meshd.config.kinds.kubernetes import Service as KubernetesService
@@ -174,6 +175,10 @@ def _services_by_name(service: Service) -> Iterable[Hashable]:
     return (service.host.partition(".")[0],) if service.host.endswith(hosts.DOMAIN) else ()
 
 
+MAX_CACHED_RULES = 32
+"""The index outlives each change of the documents. The viewers of one host need only its few rules."""
+
+
 class HostIndex:
     """The known hosts, subsets and ports."""
 
@@ -183,7 +188,7 @@ class HostIndex:
         """The hosts of ``documents`` with a key in ``invalid`` exist, although the mesh does not have them."""
         self._resources, self._invalid = resources, invalid
         self.mesh = resources.mesh
-        self._named_rules: dict[int, NamedResource[DestinationRule]] = {}
+        self._named_rules: dict[int, tuple[Document, tuple[str, ...], NamedResource[DestinationRule]]] = {}
         hosts = set(known_hosts)
         for document in (each for each in documents if invalid and each.key in invalid):
             if isinstance(document.resource, KubernetesService):
@@ -293,9 +298,12 @@ class HostIndex:
 
     def _named_rule(self, document: Document, export_to: tuple[str, ...]) -> NamedResource[DestinationRule]:
         """One object for all viewers, so that its set of namespaces is created once."""
-        if id(document) not in self._named_rules:
-            self._named_rules[id(document)] = named_resource(document, export_to)
-        return self._named_rules[id(document)]
+        known = self._named_rules.get(id(document))
+        if known is None or known[1] != export_to:
+            # The entry keeps the document, so that no other one gets its ID.
+            known = (document, export_to, named_resource(document, export_to))
+            put_or_reset(self._named_rules, id(document), known, MAX_CACHED_RULES)
+        return known[2]
 
 
 EVERYWHERE = "*"

@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from tests.features.up.test_launcher import running_up, write_procfile
+from tests.support.system.procfiles import running_up, write_procfile
 from tests.support.system.programs import until
 
 pytestmark = pytest.mark.slow

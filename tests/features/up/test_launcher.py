@@ -4,8 +4,6 @@ import os
 import re
 import signal
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -15,6 +13,7 @@ from meshd.app.process.sockets import select_search
 from meshd.app.process.tree import ProcessTree, read_proc
 from tests.support.system.http import status_and_text
 from tests.support.system.ports import free_port
+from tests.support.system.procfiles import UP, running_up, write_procfile
 from tests.support.system.programs import (
     Program,
     answering,
@@ -29,7 +28,6 @@ from tests.support.system.programs import (
 pytestmark = pytest.mark.slow
 
 SERVER = f"{sys.executable} {Path(__file__).with_name('server.py')}"
-UP = ("up", "--port", "127.0.0.1:0")
 WEB = "spiffe://cluster.local/ns/default/sa/web"
 DENY = """\
 apiVersion: security.istio.io/v1
@@ -56,23 +54,6 @@ while True:
     connection.sendall(b"\\0" + open("word", "rb").read())
     print("echo", connection.recv(100)[1:].decode())
 """
-
-
-def write_procfile(project: Path, **commands: str) -> None:
-    project.mkdir(exist_ok=True)
-    (project / "Procfile").write_text("".join(f"{name}: {command}\n" for name, command in commands.items()))
-
-
-@contextmanager
-def running_up(project: Path, *flags: str) -> Iterator[Program]:
-    # A fork would not inherit the signals that the test ignores.
-    with running(project, *UP, *flags, python=("-P",)) as up:
-        try:
-            yield up
-        finally:
-            print(up.text)  # noqa: T201 - pytest shows it when the test fails
-            if up.process.poll() is None:
-                up.stop()
 
 
 def call(up: Program, service: str, path: str = "/", method: str = "GET") -> tuple[int, str]:
