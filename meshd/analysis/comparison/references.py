@@ -365,7 +365,8 @@ class _Resolver:
             identity = caller.identity(self._document.namespace)
             if not identity.is_exact:
                 continue
-            path, namespace, account = caller.path, identity.namespace, identity.account
+            path = caller.path
+            namespace, account = identity.namespace, identity.account
             workloads = self._inventory.running_as(namespace, account)
             accounts = self._inventory.named("ServiceAccount", namespace, account)
             name = f"{namespace}/{account}"

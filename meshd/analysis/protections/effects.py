@@ -179,17 +179,12 @@ class Effect:
     @cached_property
     def operation_keys(self) -> Keys:
         """The values by which an index finds the requests of ``matches_operation``."""
-        return compile_rule(
-            AuthorizationRule(operations=self.rule.operations), self.resource, 0, http=True, denies=True
-        ).keys
+        return _keys_of(self.rule.operations)
 
     @cached_property
     def host_keys(self) -> Keys:
         """The same for its hosts alone."""
-        if not self.operation.hosts:
-            return NO_KEYS
-        rule = AuthorizationRule(operations=(Operation(hosts=self.operation.hosts),))
-        return compile_rule(rule, self.resource, 0, http=True, denies=True).keys
+        return _keys_of((Operation(hosts=self.operation.hosts),)) if self.operation.hosts else NO_KEYS
 
     @cached_property
     def matches_url_of_rule(self) -> Test:
@@ -284,6 +279,10 @@ def _is_everyone(source: Source) -> bool:
 def judges_strangers(rule: AuthorizationRule) -> bool:
     """Whether an unknown client cannot avoid a rule with other headers or another address."""
     return rule == without_headers(rule) and not (rule.sources and all(map(names_clients, rule.sources)))
+
+
+def _keys_of(operations: tuple[Operation, ...]) -> Keys:
+    return compile_rule(AuthorizationRule(operations=operations), "", 0, http=True, denies=True).keys
 
 
 def without_headers(rule: AuthorizationRule) -> AuthorizationRule:

@@ -93,7 +93,9 @@ def _findings(coverage: Coverage, policies: Iterable[Policy], *, with_patches: b
 
 
 def _problems(coverage: Coverage, policies: Iterable[Policy], *, with_patches: bool) -> Iterator[tuple[str, Problem]]:
-    selectors, routes, open_rules = SelectorCheck(coverage), RouteCheck(coverage), OpenRuleGroups(coverage)
+    selectors = SelectorCheck(coverage)
+    routes = RouteCheck(coverage)
+    open_rules = OpenRuleGroups(coverage)
     for policy in policies:
         if policy.namespace == coverage.mesh.root_namespace and _is_default(policy):
             continue

@@ -33,10 +33,16 @@ class ClusterDetails:
 
     def shortages(self) -> tuple[Shortage, ...]:
         """Return the controllers that lack pods."""
-        allowed = (each for of_cluster in self._controllers.values() for each in of_cluster if not each.is_forbidden)
-        return tuple(shortage for each in allowed for shortage in (each.objects or {}).values())
+        found: list[Shortage] = []
+        for collections in self._controllers.values():
+            for collection in collections:
+                if collection.objects and not collection.is_forbidden:
+                    found += collection.objects.values()
+        return tuple(found)
 
     def forbidden(self) -> list[tuple[str, Resource]]:
         """Return the controllers that the control plane may not read, each with its cluster."""
-        clusters = self._controllers.items()
-        return [(name, each.resource) for name, of_cluster in clusters for each in of_cluster if each.is_forbidden]
+        found: list[tuple[str, Resource]] = []
+        for cluster, collections in self._controllers.items():
+            found += [(cluster, each.resource) for each in collections if each.is_forbidden]
+        return found
