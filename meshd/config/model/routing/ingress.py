@@ -124,9 +124,11 @@ def serves_ingress(document: Document, classes: IngressClasses, config: MeshConf
     """
     if nginx_controller(document, classes, config) is not None:
         return True
+    if config.ingressControllerMode is IngressControllerMode.OFF:
+        return False
     annotation = document.annotations.get(CLASS)
     if annotation is not None:
-        return config.ingressControllerMode is not IngressControllerMode.OFF and annotation == config.ingressClass
+        return annotation == config.ingressClass
     controller = classes.controllers.get(str(document.resource.get("spec", "ingressClassName") or ""))
     if controller is not None:
         return controller == CONTROLLER

@@ -78,6 +78,7 @@ def test_paths(path: str, kind: str, matched: str | None) -> None:
 )
 def test_whose_they_are(text: str, taken: bool) -> None:
     assert served(text) == ({"http.80": {"a.com": ["cart"]}} if taken else {})
+    assert served(mesh_config("{ingressControllerMode: 'OFF'}") + text) == {}
 
 
 def test_ports_by_name_and_what_nobody_serves() -> None:
