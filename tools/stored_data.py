@@ -44,6 +44,7 @@ CONFIGURATION = REPOSITORY / "tests/robustness/stored_data/mesh"
 WORK = Path("/tmp/meshd-data")  # noqa: S108 - the programs record their paths, which must not name a user
 LOOPBACK = "127.0.0.1"
 TIMEOUT = 60.0
+API_KEY = "test-key"
 APPLICATIONS = (
     "ratings",
     "reviews",
@@ -81,6 +82,9 @@ FIRST_FORMAT_WITH = {
     "guard": 9,
     "local-ca": 13,
     "namespace directory": 14,
+    "applied directory": 15,
+    "external": 15,
+    "settings": 15,
 }
 """``operators`` stands for all commands of operators: also bans, the history, and the rotation of the root."""
 
@@ -293,10 +297,14 @@ class Recording:
         self.facts["applications"] = APPLICATIONS
         web_ca, partner_ca = trustme.CA(), trustme.CA()
         web_ca.cert_pem.write_to_path(self.programs.directory / "web-ca.pem")
-        certificate = web_ca.issue_cert(LOOPBACK, "shop.test")
+        certificate = web_ca.issue_cert(LOOPBACK, "shop.test", "payments.test")
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         certificate.configure_cert(context)
+        self.ports["payments"] = serve(stack, {"/": b"payments"}, context)
         self.variables |= {
+            "payments": self.ports["payments"],
+            "web_ca": json.dumps(web_ca.cert_pem.bytes().decode()),
+            "api_key": API_KEY,
             "bundle_endpoint": serve(stack, {"/": spiffe_bundle(partner_ca)}, context),
             "api_server": serve(stack, cluster_pages(), context),
             "certificate": b64encode(certificate.cert_chain_pems[0].bytes()).decode(),
@@ -306,12 +314,16 @@ class Recording:
         }
         if self.has("federation"):
             self.facts["federated_root"] = partner_ca.cert_pem.bytes().decode()
+        if self.has("external"):
+            self.facts["api_key"] = API_KEY
+            self.facts["api_certificate"] = certificate.private_key_and_cert_chain_pem.bytes().decode()
 
     def start_control_plane(self) -> None:
         directory = self.programs.directory
+        applied = f"--applied {directory}/applied" if self.has("applied directory") else ""
         self.programs.start(
             "control",
-            f"control --store {directory}/store --state {directory}/control"
+            f"control --store {directory}/store {applied} --state {directory}/control"
             f" --listen {self.address('api')} --console {self.address('console')}",
         )
         until(lambda: self.fetch("console", "/ready") is not None, "the control plane")
@@ -319,7 +331,7 @@ class Recording:
     def start_mesh(self) -> None:
         (self.programs.directory / "store").mkdir()
         self.write_configuration("mesh")
-        for name in ("quota", "federation", "ingress", "rollout", "local-ca"):
+        for name in ("quota", "federation", "ingress", "rollout", "local-ca", "settings"):
             if self.has(name):
                 self.write_configuration(name)
         if self.has("namespace directory"):
@@ -381,6 +393,9 @@ class Recording:
         run = self.programs.run
         self.write_configuration("change", ".")
         run("apply -f change.yaml")
+        if self.has("external"):
+            self.write_configuration("external", ".")
+            run("apply -f external.yaml")
         self.facts["former_root"] = (self.programs.directory / "control/ca/root.pem").read_text()
         for step in ("prepare", "activate"):
             until(lambda: run(f"ca rotate {step} --state control") or True, f"the step {step}")  # noqa: B023
@@ -450,6 +465,11 @@ class Recording:
         if self.has("local-ca"):
             calls.append(self.call("https", "https://shop.localhost/", 200))
             self.facts["local_ca"] = self.programs.run("cert local-ca")
+        if self.has("external"):
+            calls.append(self.call("ratings outbound", "http://payments.test/", 200))
+            calls.append(self.call("reviews outbound", "http://payments.test/", 403))
+        if self.has("settings"):
+            calls.append(self.call("http", f"http://shop.test/?{'x' * 10_000}", 431))
         self.facts["calls"] = calls
 
     def record_control_plane(self) -> None:
@@ -481,6 +501,8 @@ class Recording:
         self.programs.stop("control")
         self.programs.stop(*self.programs.processes)
         self.save("control", "store", "ratings", "reviews", "gateway")
+        if self.has("applied directory"):
+            self.save("applied")
 
     def back_up(self) -> None:
         """Create one backup with the store's files, and one with the objects of a cluster."""

@@ -48,13 +48,15 @@ from meshd.protocol.snapshot.formats import FIRST_FORMAT
 from meshd.testing.apps import AppEnvironment, FakeApp, respond
 from meshd.testing.machines import Process, SimulatedMachine, make_seeded_random
 from meshd.testing.processes import LOOPBACK, ProxyProcess
+from meshd.units import DAYS
+from tests.support.fakes.backends import FakeUpstream, answer
 from tests.support.features import needs_all_features
 from tests.support.system.commands import invoke
 
 ARCHIVES = Path(__file__).with_name("archives")
 NAMES = [path.name.removesuffix(".tar.xz") for path in ARCHIVES.glob("*.tar.xz")]
 FORMATS = {name: int(name.partition("-")[0]) for name in NAMES}
-FIRST_WITH_PACKS, FIRST_WITH_BACKUP, FIRST_WITH_GUARD = 4, 5, 9
+FIRST_WITH_PACKS, FIRST_WITH_BACKUP, FIRST_WITH_GUARD, FIRST_WITH_LAST_KEYS = 4, 5, 9, 15
 FAST_FORMATS = (1, 7, max(FORMATS.values()))
 """The oldest, the last without listeners of services, and the newest."""
 WITHOUT_LAST_CALL = [str(number) for number in range(FIRST_WITH_BACKUP, 14)]
@@ -146,8 +148,11 @@ class Machine:
         return json.loads(response.body)
 
     async def start_control_plane(self, directory: Path) -> None:
+        # A restore into another store writes these files to the directory `applied` inside it.
+        applied = directory / "applied"
         settings = ControlSettings(
             store=directory / "store",
+            applied=applied if applied.exists() else None,
             state=directory / "control",
             listen=self.data.listen_address("api"),
             console=self.data.listen_address("console"),
@@ -202,6 +207,15 @@ class Machine:
             response = respond(body=name.ljust(2000), headers={"content-type": "text/plain"})
             FakeApp(name, response, environment, None).start()
 
+    async def start_external_api(self) -> FakeUpstream:
+        certificate = self.data.directory / "payments.pem"
+        certificate.write_text(self.data.facts["api_certificate"])
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        context.load_cert_chain(certificate)
+        api = FakeUpstream("payments", answer(body=b"payments"), context=lambda: context)
+        await self.host.nursery.start(api.run, self.host.machine, self.data.address("payments"))
+        return api
+
     async def repeat(self, call: dict[str, Any]) -> dict[str, Any]:
         """Send a recorded request again. Return the record with the new response."""
         response = await self.request(
@@ -220,9 +234,9 @@ class Machine:
 
 
 @asynccontextmanager
-async def open_machine(data: StoredData) -> AsyncIterator[Machine]:
+async def open_machine(data: StoredData, pause: float = 10) -> AsyncIterator[Machine]:
     network, timers = MemoryNetwork().machine("10.0.0.1"), Timers()
-    offset = data.facts["time"] + 10 - trio.current_time()
+    offset = data.facts["time"] + pause - trio.current_time()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(timers.run)
         host = SimulatedMachine(
@@ -369,6 +383,7 @@ def test_the_texts_in_the_backup_of_a_cluster_stay_texts(data: StoredData) -> No
 async def test_proxies_start_without_a_control_plane(data: StoredData, autojump_clock: object) -> None:
     async with open_machine(data) as machine:
         machine.start_applications()
+        api = await machine.start_external_api() if "api_key" in data.facts else None
         proxies = (
             machine.start_sidecar("ratings", has_binds=True),
             machine.start_sidecar("reviews"),
@@ -381,6 +396,17 @@ async def test_proxies_start_without_a_control_plane(data: StoredData, autojump_
             data.facts["calls"][0]["response"]["application"] = "db-new"
         for call in data.facts["calls"]:
             assert await machine.repeat(call) == call
+    if api is not None:
+        assert [request.headers.get(b"x-api-key") for request in api.requests] == [data.facts["api_key"].encode()]
+
+
+@needs_all_features
+@for_each_format(FIRST_WITH_LAST_KEYS)
+async def test_a_sidecar_returns_with_its_expired_certificate(data: StoredData, autojump_clock: object) -> None:
+    async with open_machine(data, pause=20 * DAYS) as machine:
+        await machine.start_control_plane(data.directory)
+        with trio.fail_after(60):
+            await machine.start_sidecar("reviews").ready()
 
 
 @for_each_format(FIRST_WITH_PACKS)
