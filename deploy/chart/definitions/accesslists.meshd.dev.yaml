@@ -22,8 +22,9 @@ spec:
         properties:
           spec:
             description: Blocks or admits callers by a list of addresses, identities or API keys. The list is the union of
-              `entries`, `file`, `url` and `secret`. If loading fails, the proxies keep the last list. `from`, `to` and `when`
-              limit it to some requests. Several `ALLOW` lists are alternatives only if these fields and `by` are equal.
+              `entries`, `file`, `url` and `secret`. If a file or URL fails to load, the proxies keep its last entries. `from`,
+              `to` and `when` limit it to some requests. Several `ALLOW` lists are alternatives only if these fields and `by`
+              are equal.
             type: object
             x-kubernetes-preserve-unknown-fields: true
             properties:
@@ -49,11 +50,12 @@ spec:
               refresh: {description: 'The time between two fetches of `url`. A duration, such as 2s, 100ms or 1h30m.', type: string,
                 pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
                 nullable: true}
-              failOpen: {description: 'Whether callers pass until the list has loaded for the first time. By default, they
-                  pass only a `DENY` list without a `secret`.', type: boolean, x-kubernetes-preserve-unknown-fields: true,
+              failOpen: {description: 'Whether callers pass while the file or URL has never loaded, or the Secret is missing
+                  or invalid. By default, they pass only a `DENY` list without a `secret`.', type: boolean, x-kubernetes-preserve-unknown-fields: true,
                 nullable: true}
-              secret: {description: 'A Secret of this namespace, whose key `entries` has further entries.', type: string,
-                x-kubernetes-preserve-unknown-fields: true, nullable: true}
+              secret: {description: 'A Secret of this namespace, whose key `entries` has further entries. In the root namespace,
+                  the sidecars of other namespaces do not get it, so they need a `file` or `url`.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                nullable: true}
               from:
                 description: Selects requests by their caller. One entry must match; without any, every caller does.
                 type: array
@@ -105,6 +107,7 @@ spec:
                           nullable: true
                         serviceAccounts:
                           description: Service accounts from mutual TLS, as `NAMESPACE/NAME`, or `NAME` in the policy's namespace.
+                            They cannot have `*`, or be in one source with principals or namespaces.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
@@ -168,7 +171,8 @@ spec:
                       x-kubernetes-preserve-unknown-fields: true
                       properties:
                         hosts:
-                          description: Values of the Host header, in any case, such as `shop.example.com` or `*.example.com`.
+                          description: Values of the Host header, in upper or lower case, such as `shop.example.com` or `*.example.com`.
+                            An `ALLOW` policy also compares the port, if the client sends one.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
@@ -264,10 +268,12 @@ spec:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
-                    kind: {description: '`Gateway`, `GatewayClass`, `Service` or `ServiceEntry`.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                    kind: {description: '`Gateway` (of the Gateway API), `Service`, `ServiceEntry`, or `GatewayClass` with
+                        the name `istio-waypoint`.', type: string, x-kubernetes-preserve-unknown-fields: true}
                     name: {description: The name of the resource., type: string, x-kubernetes-preserve-unknown-fields: true}
-                    group: {description: 'Its API group, such as `gateway.networking.k8s.io`. A Service has none.', type: string,
-                      x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                    group: {description: 'Its API group: none for a Service, `networking.istio.io` for a ServiceEntry, and
+                        otherwise `gateway.networking.k8s.io`.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                      nullable: true}
                     namespace: {description: It must be empty., type: string, x-kubernetes-preserve-unknown-fields: true,
                       nullable: true}
                   required: [kind, name]

@@ -85,7 +85,7 @@ spec:
                     x-kubernetes-preserve-unknown-fields: true
                 required: [hostname]
               options:
-                description: No effect. It concerns only Istio's own components or Kubernetes.
+                description: No effect. meshd accepts it and ignores it.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
                 additionalProperties: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}

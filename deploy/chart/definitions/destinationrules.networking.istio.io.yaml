@@ -388,9 +388,9 @@ spec:
                       credentialName: {description: 'Instead of files: a Secret in the proxy''s namespace with `ca.crt`, and
                           for `MUTUAL` also `tls.crt` and `tls.key`. Sidecars use it only if the DestinationRule has a `workloadSelector`.',
                         type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                      caCertCredentialName: {description: A Secret whose `ca.crt` verifies the server. It takes precedence
-                          over `caCertificates` and `credentialName`., type: string, x-kubernetes-preserve-unknown-fields: true,
-                        nullable: true}
+                      caCertCredentialName: {description: 'A Secret whose `ca.crt` verifies the server, instead of `caCertificates`
+                          and `credentialName`. Sidecars use it only if the DestinationRule has a `workloadSelector`.', type: string,
+                        x-kubernetes-preserve-unknown-fields: true, nullable: true}
                       subjectAltNames:
                         description: The server's certificate must have one of these names. The default is the ServiceEntry's
                           `subjectAltNames`, or else the server name or the service's host.
@@ -784,9 +784,9 @@ spec:
                             credentialName: {description: 'Instead of files: a Secret in the proxy''s namespace with `ca.crt`,
                                 and for `MUTUAL` also `tls.crt` and `tls.key`. Sidecars use it only if the DestinationRule
                                 has a `workloadSelector`.', type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                            caCertCredentialName: {description: A Secret whose `ca.crt` verifies the server. It takes precedence
-                                over `caCertificates` and `credentialName`., type: string, x-kubernetes-preserve-unknown-fields: true,
-                              nullable: true}
+                            caCertCredentialName: {description: 'A Secret whose `ca.crt` verifies the server, instead of `caCertificates`
+                                and `credentialName`. Sidecars use it only if the DestinationRule has a `workloadSelector`.',
+                              type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                             subjectAltNames:
                               description: The server's certificate must have one of these names. The default is the ServiceEntry's
                                 `subjectAltNames`, or else the server name or the service's host.
@@ -1229,9 +1229,9 @@ spec:
                             credentialName: {description: 'Instead of files: a Secret in the proxy''s namespace with `ca.crt`,
                                 and for `MUTUAL` also `tls.crt` and `tls.key`. Sidecars use it only if the DestinationRule
                                 has a `workloadSelector`.', type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                            caCertCredentialName: {description: A Secret whose `ca.crt` verifies the server. It takes precedence
-                                over `caCertificates` and `credentialName`., type: string, x-kubernetes-preserve-unknown-fields: true,
-                              nullable: true}
+                            caCertCredentialName: {description: 'A Secret whose `ca.crt` verifies the server, instead of `caCertificates`
+                                and `credentialName`. Sidecars use it only if the DestinationRule has a `workloadSelector`.',
+                              type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                             subjectAltNames:
                               description: The server's certificate must have one of these names. The default is the ServiceEntry's
                                 `subjectAltNames`, or else the server name or the service's host.
@@ -1638,8 +1638,9 @@ spec:
                                       `ca.crt`, and for `MUTUAL` also `tls.crt` and `tls.key`. Sidecars use it only if the
                                       DestinationRule has a `workloadSelector`.', type: string, x-kubernetes-preserve-unknown-fields: true,
                                     nullable: true}
-                                  caCertCredentialName: {description: A Secret whose `ca.crt` verifies the server. It takes
-                                      precedence over `caCertificates` and `credentialName`., type: string, x-kubernetes-preserve-unknown-fields: true,
+                                  caCertCredentialName: {description: 'A Secret whose `ca.crt` verifies the server, instead
+                                      of `caCertificates` and `credentialName`. Sidecars use it only if the DestinationRule
+                                      has a `workloadSelector`.', type: string, x-kubernetes-preserve-unknown-fields: true,
                                     nullable: true}
                                   subjectAltNames:
                                     description: The server's certificate must have one of these names. The default is the

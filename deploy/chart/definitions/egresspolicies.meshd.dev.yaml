@@ -27,16 +27,17 @@ spec:
             type: object
             x-kubernetes-preserve-unknown-fields: true
             properties:
-              host: {description: 'The external host, such as `api.example.com`.', type: string, x-kubernetes-preserve-unknown-fields: true}
+              host: {description: 'One external host without a wildcard, such as `api.example.com`.', type: string, x-kubernetes-preserve-unknown-fields: true}
               serviceAccounts:
-                description: The workloads that may call it, each as `NAME` or `NAMESPACE/NAME`.
+                description: The service accounts that may call it, each as `NAME` or `NAMESPACE/NAME`; without any, the policy
+                  allows no caller.
                 type: array
                 items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                 x-kubernetes-preserve-unknown-fields: true
                 nullable: true
               keys:
-                description: Headers for the requests to this host. A proxy sends them only over TLS with a verified certificate,
-                  and otherwise refuses the request.
+                description: Headers for the requests to this host, which needs a ServiceEntry in this namespace. A proxy
+                  sends them only over TLS with a verified certificate, and otherwise refuses the request.
                 type: array
                 items:
                   type: object

@@ -43,8 +43,7 @@ spec:
                   namespace: {description: 'The resource''s namespace. For a Gateway, the default is its own, and any other
                       needs a ReferenceGrant.', type: string, x-kubernetes-preserve-unknown-fields: true}
                 required: [group, kind, name]
-              description: {description: No effect. It concerns only Istio's own components or Kubernetes., type: string,
-                x-kubernetes-preserve-unknown-fields: true}
+              description: {description: No effect. meshd accepts it and ignores it., type: string, x-kubernetes-preserve-unknown-fields: true}
             required: [controllerName]
           status:
             type: object

@@ -38,10 +38,11 @@ spec:
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                       properties:
-                        number: {description: 'The port number, such as 443.', type: integer, x-kubernetes-preserve-unknown-fields: true,
+                        number: {description: 'The port number, such as 443, which you must set.', type: integer, x-kubernetes-preserve-unknown-fields: true,
                           minimum: 0, maximum: 4294967295, nullable: true}
-                        protocol: {description: '`HTTP`, `HTTPS`, `HTTP2`, `GRPC`, `GRPC-WEB`, `TLS`, `TCP` or `MONGO`.',
-                          type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                        protocol: {description: '`HTTP`, `HTTPS`, `HTTP2`, `GRPC`, `GRPC-WEB`, `TLS`, `TCP`, `MONGO`, `MYSQL`
+                            or `REDIS`. A Gateway''s port must have one.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                          nullable: true}
                         name: {description: 'A name for the port, such as `https`. A Gateway''s port must have one.', type: string,
                           x-kubernetes-preserve-unknown-fields: true, nullable: true}
                         targetPort: {description: 'An obsolete field, which meshd rejects. A Service maps ports to other ones.',
@@ -101,27 +102,27 @@ spec:
                                 x-kubernetes-preserve-unknown-fields: true, nullable: true}
                               privateKey: {description: The PEM file with the certificate's key., type: string, x-kubernetes-preserve-unknown-fields: true,
                                 nullable: true}
-                              caCertificates: {description: 'The PEM file with the CAs that verify clients. Only the first
-                                  one in the list is used, and only if the server has no `caCertificates` of its own.', type: string,
-                                x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                              caCertificates: {description: 'No effect: to verify clients, set `caCertificates` or `caCertCredentialName`
+                                  beside `tlsCertificates`.', type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         subjectAltNames:
-                          description: A client's certificate must have one of these names. Without them, any name is accepted.
+                          description: In the mutual modes, a client must send a certificate with one of these names, even
+                            with `OPTIONAL_MUTUAL`. Without them, any name is accepted, and a Sidecar cannot set them.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         verifyCertificateSpki:
-                          description: Accepts only client certificates whose public key has one of these SHA-256 hashes,
-                            in base64, or that `verifyCertificateHash` lists.
+                          description: In the mutual modes, accepts only client certificates whose public key has one of these
+                            SHA-256 hashes, in base64, or that `verifyCertificateHash` lists.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                         verifyCertificateHash:
-                          description: Accepts only client certificates that have one of these SHA-256 fingerprints, in hexadecimal,
-                            or whose key `verifyCertificateSpki` lists.
+                          description: In the mutual modes, accepts only client certificates that have one of these SHA-256
+                            fingerprints, in hexadecimal, or whose key `verifyCertificateSpki` lists.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
@@ -161,8 +162,8 @@ spec:
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                       nullable: true
-                    defaultEndpoint: {description: No effect. It concerns only Istio's own components or Kubernetes., type: string,
-                      x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                    defaultEndpoint: {description: No effect. meshd accepts it and ignores it., type: string, x-kubernetes-preserve-unknown-fields: true,
+                      nullable: true}
                     name: {description: 'A name for your own reference, which must be unique in this Gateway.', type: string,
                       x-kubernetes-preserve-unknown-fields: true, nullable: true}
                   required: [port, hosts]

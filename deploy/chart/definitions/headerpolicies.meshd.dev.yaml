@@ -46,10 +46,12 @@ spec:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
-                    kind: {description: '`Gateway`, `GatewayClass`, `Service` or `ServiceEntry`.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                    kind: {description: '`Gateway` (of the Gateway API), `Service`, `ServiceEntry`, or `GatewayClass` with
+                        the name `istio-waypoint`.', type: string, x-kubernetes-preserve-unknown-fields: true}
                     name: {description: The name of the resource., type: string, x-kubernetes-preserve-unknown-fields: true}
-                    group: {description: 'Its API group, such as `gateway.networking.k8s.io`. A Service has none.', type: string,
-                      x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                    group: {description: 'Its API group: none for a Service, `networking.istio.io` for a ServiceEntry, and
+                        otherwise `gateway.networking.k8s.io`.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                      nullable: true}
                     namespace: {description: It must be empty., type: string, x-kubernetes-preserve-unknown-fields: true,
                       nullable: true}
                   required: [kind, name]
@@ -304,7 +306,7 @@ spec:
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                       properties:
-                        html: {description: 'The page, which is sent unchanged.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                        html: {description: 'The page, of at most 32 KiB, which is sent unchanged.', type: string, x-kubernetes-preserve-unknown-fields: true}
                         statuses:
                           description: The status codes for which it is sent.
                           type: array

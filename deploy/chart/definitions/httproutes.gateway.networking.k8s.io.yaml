@@ -55,8 +55,9 @@ spec:
                 items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                 x-kubernetes-preserve-unknown-fields: true
               rules:
-                description: 'The rules, of which the most specific match applies: an exact path, then the longest prefix,
-                  then a regular expression. Among equal ones, the first applies.'
+                description: 'The rules, of which the most specific match applies: an exact path, the longest prefix, a regular
+                  expression, and last the prefix `/` without other conditions. Ties go to a match with a method, then with
+                  more headers, then with more query parameters, then to the first.'
                 type: array
                 items:
                   type: object
@@ -734,8 +735,9 @@ spec:
                             duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\\
                             .[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true}
                         backendRequest: {description: 'The time limit of each attempt, which cannot be longer than `request`.
-                            A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\\
-                            .[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true}
+                            If the rule has no `retry`, it limits all attempts together. A duration, such as 2s, 100ms or
+                            1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$",
+                          x-kubernetes-preserve-unknown-fields: true}
                     retry:
                       description: When and how often to repeat a failed request. The default is MeshConfig's `defaultHttpRetryPolicy`,
                         or else two retries after connection errors.

@@ -92,6 +92,7 @@ spec:
                           nullable: true
                         serviceAccounts:
                           description: Service accounts from mutual TLS, as `NAMESPACE/NAME`, or `NAME` in the policy's namespace.
+                            They cannot have `*`, or be in one source with principals or namespaces.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
@@ -155,7 +156,8 @@ spec:
                       x-kubernetes-preserve-unknown-fields: true
                       properties:
                         hosts:
-                          description: Values of the Host header, in any case, such as `shop.example.com` or `*.example.com`.
+                          description: Values of the Host header, in upper or lower case, such as `shop.example.com` or `*.example.com`.
+                            An `ALLOW` policy also compares the port, if the client sends one.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
@@ -251,10 +253,12 @@ spec:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
-                    kind: {description: '`Gateway`, `GatewayClass`, `Service` or `ServiceEntry`.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                    kind: {description: '`Gateway` (of the Gateway API), `Service`, `ServiceEntry`, or `GatewayClass` with
+                        the name `istio-waypoint`.', type: string, x-kubernetes-preserve-unknown-fields: true}
                     name: {description: The name of the resource., type: string, x-kubernetes-preserve-unknown-fields: true}
-                    group: {description: 'Its API group, such as `gateway.networking.k8s.io`. A Service has none.', type: string,
-                      x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                    group: {description: 'Its API group: none for a Service, `networking.istio.io` for a ServiceEntry, and
+                        otherwise `gateway.networking.k8s.io`.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                      nullable: true}
                     namespace: {description: It must be empty., type: string, x-kubernetes-preserve-unknown-fields: true,
                       nullable: true}
                   required: [kind, name]

@@ -27,8 +27,8 @@ spec:
             x-kubernetes-preserve-unknown-fields: true
             properties:
               selector:
-                description: Selects workloads by their labels. Without a selector or target, the resource applies to the
-                  whole namespace.
+                description: Selects workloads of this namespace by their labels, but none in the root namespace. Without
+                  it, the resource applies to the whole namespace, or in the root namespace to the mesh.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
                 properties:
@@ -46,7 +46,8 @@ spec:
                 properties:
                   mode:
                     description: '`STRICT` accepts only mutual TLS, `PERMISSIVE` also plaintext, and `DISABLE` only plaintext.
-                      `UNSET` inherits the mode of the namespace or mesh.'
+                      `UNSET` inherits the mode of the workload, namespace or mesh; the default is `PERMISSIVE`, but with
+                      `--upstream` only for the sidecar''s own machine.'
                     type: string
                     enum: [UNSET, DISABLE, PERMISSIVE, STRICT]
                     x-kubernetes-preserve-unknown-fields: true
@@ -62,7 +63,8 @@ spec:
                   properties:
                     mode:
                       description: '`STRICT` accepts only mutual TLS, `PERMISSIVE` also plaintext, and `DISABLE` only plaintext.
-                        `UNSET` inherits the mode of the namespace or mesh.'
+                        `UNSET` inherits the mode of the workload, namespace or mesh; the default is `PERMISSIVE`, but with
+                        `--upstream` only for the sidecar''s own machine.'
                       type: string
                       enum: [UNSET, DISABLE, PERMISSIVE, STRICT]
                       x-kubernetes-preserve-unknown-fields: true

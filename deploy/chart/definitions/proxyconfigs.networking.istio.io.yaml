@@ -50,12 +50,12 @@ spec:
                 additionalProperties: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                 nullable: true
               image:
-                description: No effect. It concerns only Istio's own components or Kubernetes.
+                description: No effect. meshd accepts it and ignores it.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
                 properties:
-                  imageType: {description: No effect. It concerns only Istio's own components or Kubernetes., type: string,
-                    x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                  imageType: {description: No effect. meshd accepts it and ignores it., type: string, x-kubernetes-preserve-unknown-fields: true,
+                    nullable: true}
                 nullable: true
           status: {type: object, x-kubernetes-preserve-unknown-fields: true}
     subresources:

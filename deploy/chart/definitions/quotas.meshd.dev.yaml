@@ -53,18 +53,20 @@ spec:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
-                    kind: {description: '`Gateway`, `GatewayClass`, `Service` or `ServiceEntry`.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                    kind: {description: '`Gateway` (of the Gateway API), `Service`, `ServiceEntry`, or `GatewayClass` with
+                        the name `istio-waypoint`.', type: string, x-kubernetes-preserve-unknown-fields: true}
                     name: {description: The name of the resource., type: string, x-kubernetes-preserve-unknown-fields: true}
-                    group: {description: 'Its API group, such as `gateway.networking.k8s.io`. A Service has none.', type: string,
-                      x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                    group: {description: 'Its API group: none for a Service, `networking.istio.io` for a ServiceEntry, and
+                        otherwise `gateway.networking.k8s.io`.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                      nullable: true}
                     namespace: {description: It must be empty., type: string, x-kubernetes-preserve-unknown-fields: true,
                       nullable: true}
                   required: [kind, name]
                 x-kubernetes-preserve-unknown-fields: true
                 nullable: true
               by:
-                description: Attributes of requests, as in a RateLimit. Each combination of their values is one consumer.
-                  Without them, all requests share the amount.
+                description: 'Attributes of requests, as in a RateLimit: each combination of their values is one consumer,
+                  and a missing value counts as empty. Without them, all requests share the amount.'
                 type: array
                 items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                 x-kubernetes-preserve-unknown-fields: true
@@ -75,9 +77,9 @@ spec:
                 maximum: 4294967295, nullable: true}
               costHeader: {description: A response header in which the application states the cost instead., type: string,
                 x-kubernetes-preserve-unknown-fields: true, nullable: true}
-              failureModeDeny: {description: 'Whether requests get 503 while the control plane does not respond. Otherwise
-                  each proxy admits what was left, or the whole amount for an unknown consumer, and reports it later.', type: boolean,
-                x-kubernetes-preserve-unknown-fields: true, nullable: true}
+              failureModeDeny: {description: 'Whether requests get 503 once a proxy has used its reserve and the control plane
+                  or Redis does not respond. Otherwise each proxy admits what was left, or the whole amount for an unknown
+                  consumer, and reports it later.', type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
               quotaHeaders: {description: 'Whether every response states the remaining amount, not only a rejection.', type: boolean,
                 x-kubernetes-preserve-unknown-fields: true, nullable: true}
               redis: {description: 'A Redis server that counts instead of the control plane, as `HOST:PORT`.', type: string,
@@ -133,6 +135,7 @@ spec:
                           nullable: true
                         serviceAccounts:
                           description: Service accounts from mutual TLS, as `NAMESPACE/NAME`, or `NAME` in the policy's namespace.
+                            They cannot have `*`, or be in one source with principals or namespaces.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
@@ -196,7 +199,8 @@ spec:
                       x-kubernetes-preserve-unknown-fields: true
                       properties:
                         hosts:
-                          description: Values of the Host header, in any case, such as `shop.example.com` or `*.example.com`.
+                          description: Values of the Host header, in upper or lower case, such as `shop.example.com` or `*.example.com`.
+                            An `ALLOW` policy also compares the port, if the client sends one.
                           type: array
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true

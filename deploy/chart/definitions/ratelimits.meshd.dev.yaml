@@ -46,10 +46,12 @@ spec:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
-                    kind: {description: '`Gateway`, `GatewayClass`, `Service` or `ServiceEntry`.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                    kind: {description: '`Gateway` (of the Gateway API), `Service`, `ServiceEntry`, or `GatewayClass` with
+                        the name `istio-waypoint`.', type: string, x-kubernetes-preserve-unknown-fields: true}
                     name: {description: The name of the resource., type: string, x-kubernetes-preserve-unknown-fields: true}
-                    group: {description: 'Its API group, such as `gateway.networking.k8s.io`. A Service has none.', type: string,
-                      x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                    group: {description: 'Its API group: none for a Service, `networking.istio.io` for a ServiceEntry, and
+                        otherwise `gateway.networking.k8s.io`.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                      nullable: true}
                     namespace: {description: It must be empty., type: string, x-kubernetes-preserve-unknown-fields: true,
                       nullable: true}
                   required: [kind, name]
@@ -74,7 +76,8 @@ spec:
                     by:
                       description: 'Each combination of these attributes has its own limit: `source.principal`, `source.namespace`,
                         `source.ip`, `remote.ip`, `request.host`, `request.method`, `request.path`, `request.headers[NAME]`,
-                        `request.auth.principal` or `request.auth.claims[NAME]`. Without them, all requests share one.'
+                        `request.auth.principal` or `request.auth.claims[NAME]`. Without them, all requests share one, as
+                        do the addresses of an IPv6 /64 network.'
                       type: array
                       items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                       x-kubernetes-preserve-unknown-fields: true
@@ -130,7 +133,7 @@ spec:
                                 nullable: true
                               serviceAccounts:
                                 description: Service accounts from mutual TLS, as `NAMESPACE/NAME`, or `NAME` in the policy's
-                                  namespace.
+                                  namespace. They cannot have `*`, or be in one source with principals or namespaces.
                                 type: array
                                 items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                 x-kubernetes-preserve-unknown-fields: true
@@ -194,7 +197,8 @@ spec:
                             x-kubernetes-preserve-unknown-fields: true
                             properties:
                               hosts:
-                                description: Values of the Host header, in any case, such as `shop.example.com` or `*.example.com`.
+                                description: Values of the Host header, in upper or lower case, such as `shop.example.com`
+                                  or `*.example.com`. An `ALLOW` policy also compares the port, if the client sends one.
                                 type: array
                                 items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                 x-kubernetes-preserve-unknown-fields: true
@@ -356,7 +360,7 @@ spec:
                                     nullable: true
                                   serviceAccounts:
                                     description: Service accounts from mutual TLS, as `NAMESPACE/NAME`, or `NAME` in the policy's
-                                      namespace.
+                                      namespace. They cannot have `*`, or be in one source with principals or namespaces.
                                     type: array
                                     items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                     x-kubernetes-preserve-unknown-fields: true
@@ -420,7 +424,8 @@ spec:
                                 x-kubernetes-preserve-unknown-fields: true
                                 properties:
                                   hosts:
-                                    description: Values of the Host header, in any case, such as `shop.example.com` or `*.example.com`.
+                                    description: Values of the Host header, in upper or lower case, such as `shop.example.com`
+                                      or `*.example.com`. An `ALLOW` policy also compares the port, if the client sends one.
                                     type: array
                                     items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                     x-kubernetes-preserve-unknown-fields: true

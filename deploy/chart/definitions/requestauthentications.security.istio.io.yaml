@@ -45,10 +45,11 @@ spec:
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
                 properties:
-                  kind: {description: '`Gateway`, `GatewayClass`, `Service` or `ServiceEntry`.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                  kind: {description: '`Gateway` (of the Gateway API), `Service`, `ServiceEntry`, or `GatewayClass` with the
+                      name `istio-waypoint`.', type: string, x-kubernetes-preserve-unknown-fields: true}
                   name: {description: The name of the resource., type: string, x-kubernetes-preserve-unknown-fields: true}
-                  group: {description: 'Its API group, such as `gateway.networking.k8s.io`. A Service has none.', type: string,
-                    x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                  group: {description: 'Its API group: none for a Service, `networking.istio.io` for a ServiceEntry, and otherwise
+                      `gateway.networking.k8s.io`.', type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                   namespace: {description: It must be empty., type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                 required: [kind, name]
                 nullable: true
@@ -59,10 +60,12 @@ spec:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
-                    kind: {description: '`Gateway`, `GatewayClass`, `Service` or `ServiceEntry`.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                    kind: {description: '`Gateway` (of the Gateway API), `Service`, `ServiceEntry`, or `GatewayClass` with
+                        the name `istio-waypoint`.', type: string, x-kubernetes-preserve-unknown-fields: true}
                     name: {description: The name of the resource., type: string, x-kubernetes-preserve-unknown-fields: true}
-                    group: {description: 'Its API group, such as `gateway.networking.k8s.io`. A Service has none.', type: string,
-                      x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                    group: {description: 'Its API group: none for a Service, `networking.istio.io` for a ServiceEntry, and
+                        otherwise `gateway.networking.k8s.io`.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                      nullable: true}
                     namespace: {description: It must be empty., type: string, x-kubernetes-preserve-unknown-fields: true,
                       nullable: true}
                   required: [kind, name]
@@ -75,8 +78,8 @@ spec:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
-                    issuer: {description: The value that the claim `iss` must have., type: string, x-kubernetes-preserve-unknown-fields: true,
-                      nullable: true}
+                    issuer: {description: 'The value that the claim `iss` must have. Without it, you must set `jwksUri`, and
+                        any issuer is accepted.', type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                     audiences:
                       description: The claim `aud` must have one of these values. Without them, any audience is accepted.
                       type: array
@@ -139,7 +142,8 @@ spec:
                       x-kubernetes-preserve-unknown-fields: true
                       nullable: true
                     presence:
-                      description: With `REQUIRED`, a request without a token of this issuer gets 401.
+                      description: With `REQUIRED`, a request without a token of this issuer gets 401, unless it is a CORS
+                        preflight.
                       type: string
                       enum: [OPTIONAL, REQUIRED]
                       x-kubernetes-preserve-unknown-fields: true

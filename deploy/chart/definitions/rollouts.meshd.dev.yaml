@@ -43,8 +43,9 @@ spec:
                 nullable: true}
               maxErrorIncrease: {description: The new version is rolled back if its error rate is higher by more than these
                   percentage points., type: number, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-              maxLatencyFactor: {description: The new version is rolled back if its latency is more than this many times as
-                  high., type: number, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+              maxLatencyFactor: {description: 'The new version is rolled back if its p50, p90 or p99 latency is more than
+                  this many times as high, and more than 5 ms higher.', type: number, x-kubernetes-preserve-unknown-fields: true,
+                nullable: true}
               manualStart: {description: 'Whether a new version gets no requests until `meshd rollout start`, so that testers
                   can try it first.', type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
               versionCookie: {description: 'Whether gateways keep each browser with the version of its page during a release,

@@ -51,9 +51,11 @@ spec:
                     name: {description: 'A unique name for the port, such as `https`. It does not declare the protocol.',
                       type: string, x-kubernetes-preserve-unknown-fields: true}
                     protocol: {description: '`HTTP`, `HTTP2`, `GRPC`, `HTTPS`, `TLS` or `TCP`, as the client sends it. Without
-                        it, the proxy detects the protocol.', type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                    targetPort: {description: The port on which the endpoints listen. 0 means the same as `number`., type: integer,
-                      x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295, nullable: true}
+                        it, ports 25, 53, 3306 and 27017 are TCP, and on others the proxy detects the protocol.', type: string,
+                      x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                    targetPort: {description: 'The port on which the endpoints listen, where 0 means the same as `number`.
+                        It has no effect with `resolution: NONE`.', type: integer, x-kubernetes-preserve-unknown-fields: true,
+                      minimum: 0, maximum: 4294967295, nullable: true}
                   required: [number, name]
                 x-kubernetes-preserve-unknown-fields: true
                 nullable: true
@@ -106,7 +108,8 @@ spec:
                 x-kubernetes-preserve-unknown-fields: true
                 nullable: true
               workloadSelector:
-                description: 'Instead of `endpoints`: uses the workloads of this namespace that have these labels.'
+                description: 'Instead of `endpoints`: uses the workloads of this namespace that have these labels. Set `resolution:
+                  STATIC` with it.'
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
                 properties:

@@ -27,8 +27,8 @@ spec:
             x-kubernetes-preserve-unknown-fields: true
             properties:
               selector:
-                description: Selects workloads by their labels. Without a selector or target, the resource applies to the
-                  whole namespace.
+                description: Selects workloads of this namespace by their labels. Without a selector or target, the resource
+                  applies to the whole namespace, or in the root namespace to the mesh.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
                 properties:
@@ -44,10 +44,11 @@ spec:
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
                 properties:
-                  kind: {description: '`Gateway`, `GatewayClass`, `Service` or `ServiceEntry`.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                  kind: {description: '`Gateway` (of the Gateway API), `Service`, `ServiceEntry`, or `GatewayClass` with the
+                      name `istio-waypoint`.', type: string, x-kubernetes-preserve-unknown-fields: true}
                   name: {description: The name of the resource., type: string, x-kubernetes-preserve-unknown-fields: true}
-                  group: {description: 'Its API group, such as `gateway.networking.k8s.io`. A Service has none.', type: string,
-                    x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                  group: {description: 'Its API group: none for a Service, `networking.istio.io` for a ServiceEntry, and otherwise
+                      `gateway.networking.k8s.io`.', type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                   namespace: {description: It must be empty., type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                 required: [kind, name]
                 nullable: true
@@ -58,10 +59,12 @@ spec:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
-                    kind: {description: '`Gateway`, `GatewayClass`, `Service` or `ServiceEntry`.', type: string, x-kubernetes-preserve-unknown-fields: true}
+                    kind: {description: '`Gateway` (of the Gateway API), `Service`, `ServiceEntry`, or `GatewayClass` with
+                        the name `istio-waypoint`.', type: string, x-kubernetes-preserve-unknown-fields: true}
                     name: {description: The name of the resource., type: string, x-kubernetes-preserve-unknown-fields: true}
-                    group: {description: 'Its API group, such as `gateway.networking.k8s.io`. A Service has none.', type: string,
-                      x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                    group: {description: 'Its API group: none for a Service, `networking.istio.io` for a ServiceEntry, and
+                        otherwise `gateway.networking.k8s.io`.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                      nullable: true}
                     namespace: {description: It must be empty., type: string, x-kubernetes-preserve-unknown-fields: true,
                       nullable: true}
                   required: [kind, name]
@@ -221,9 +224,9 @@ spec:
                             nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                       nullable: true
-                    reportingInterval: {description: 'No effect. It concerns only Istio''s own components or Kubernetes. A
-                        duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5\
-                        s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                    reportingInterval: {description: 'No effect. meshd accepts it and ignores it. A duration, such as 2s,
+                        100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BC\
+                        s|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true, nullable: true}
                 x-kubernetes-preserve-unknown-fields: true
                 nullable: true
               accessLogging:

@@ -272,12 +272,12 @@ spec:
                                     nullable: true
                                 nullable: true
                             nullable: true
-                          appendRequestHeaders: {description: No effect. It concerns only Istio's own components or Kubernetes.,
-                            x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                          appendResponseHeaders: {description: No effect. It concerns only Istio's own components or Kubernetes.,
-                            x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                          removeResponseHeaders: {description: No effect. It concerns only Istio's own components or Kubernetes.,
-                            x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                          appendRequestHeaders: {description: No effect. meshd accepts it and ignores it., x-kubernetes-preserve-unknown-fields: true,
+                            nullable: true}
+                          appendResponseHeaders: {description: No effect. meshd accepts it and ignores it., x-kubernetes-preserve-unknown-fields: true,
+                            nullable: true}
+                          removeResponseHeaders: {description: No effect. meshd accepts it and ignores it., x-kubernetes-preserve-unknown-fields: true,
+                            nullable: true}
                         required: [destination]
                       x-kubernetes-preserve-unknown-fields: true
                       nullable: true
@@ -374,8 +374,9 @@ spec:
                             .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
                           nullable: true}
                         retryOn: {description: 'The failures to retry, separated by commas, such as `5xx`, `gateway-error`,
-                            `reset`, `429` or gRPC''s `unavailable`. The default is `connect-failure,refused-stream`.', type: string,
-                          x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                            `reset`, `429` or gRPC''s `unavailable`; the default is `connect-failure,refused-stream`. After
+                            a reset or timeout, POST, PATCH and gRPC calls are repeated only if the service has not received
+                            them.', type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                         retryRemoteLocalities: {description: 'With `true`, a retry can go to another locality after two failures.',
                           type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                         retryIgnorePreviousHosts: {description: 'Whether a retry avoids the endpoints that were already tried.
@@ -618,23 +619,23 @@ spec:
                               nullable: true
                           nullable: true
                       nullable: true
-                    appendHeaders: {description: No effect. It concerns only Istio's own components or Kubernetes., x-kubernetes-preserve-unknown-fields: true,
+                    appendHeaders: {description: No effect. meshd accepts it and ignores it., x-kubernetes-preserve-unknown-fields: true,
                       nullable: true}
-                    appendRequestHeaders: {description: No effect. It concerns only Istio's own components or Kubernetes.,
-                      x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                    appendResponseHeaders: {description: No effect. It concerns only Istio's own components or Kubernetes.,
-                      x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                    removeResponseHeaders: {description: No effect. It concerns only Istio's own components or Kubernetes.,
-                      x-kubernetes-preserve-unknown-fields: true, nullable: true}
-                    websocketUpgrade: {description: No effect. It concerns only Istio's own components or Kubernetes., x-kubernetes-preserve-unknown-fields: true,
+                    appendRequestHeaders: {description: No effect. meshd accepts it and ignores it., x-kubernetes-preserve-unknown-fields: true,
+                      nullable: true}
+                    appendResponseHeaders: {description: No effect. meshd accepts it and ignores it., x-kubernetes-preserve-unknown-fields: true,
+                      nullable: true}
+                    removeResponseHeaders: {description: No effect. meshd accepts it and ignores it., x-kubernetes-preserve-unknown-fields: true,
+                      nullable: true}
+                    websocketUpgrade: {description: No effect. meshd accepts it and ignores it., x-kubernetes-preserve-unknown-fields: true,
                       nullable: true}
                     mirror_percent: {description: 'The old form of `mirrorPercentage`, as a whole number.', type: integer,
                       x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295, nullable: true}
                 x-kubernetes-preserve-unknown-fields: true
                 nullable: true
               tls:
-                description: The rules for TLS connections that the proxy forwards without decrypting them. The first one
-                  that matches applies.
+                description: The rules for TLS connections that the proxy forwards without decrypting them. The most specific
+                  match applies, such as an exact server name before a wildcard, and among equal ones the first.
                 type: array
                 items:
                   type: object
@@ -654,7 +655,8 @@ spec:
                             items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                             x-kubernetes-preserve-unknown-fields: true
                           destinationSubnets:
-                            description: At a sidecar, matches the address that the client called, as in `10.1.0.0/16`.
+                            description: At a sidecar, matches the address that the client called, as in `10.1.0.0/16`. Gateways
+                              ignore it.
                             type: array
                             items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                             x-kubernetes-preserve-unknown-fields: true
@@ -718,7 +720,8 @@ spec:
                 x-kubernetes-preserve-unknown-fields: true
                 nullable: true
               tcp:
-                description: The rules for other TCP connections. The first one that matches applies.
+                description: The rules for other TCP connections. The first one that matches applies, except that a narrower
+                  `destinationSubnets` takes precedence over a wider one.
                 type: array
                 items:
                   type: object
@@ -733,7 +736,8 @@ spec:
                         x-kubernetes-preserve-unknown-fields: true
                         properties:
                           destinationSubnets:
-                            description: At a sidecar, matches the address that the client called, as in `10.1.0.0/16`.
+                            description: At a sidecar, matches the address that the client called, as in `10.1.0.0/16`. Gateways
+                              ignore it.
                             type: array
                             items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                             x-kubernetes-preserve-unknown-fields: true
@@ -741,8 +745,8 @@ spec:
                           port: {description: 'Restricts the rule to connections to this port of the service or gateway. With
                               0, it applies to all ports.', type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0,
                             maximum: 4294967295, nullable: true}
-                          sourceSubnet: {description: No effect. It concerns only Istio's own components or Kubernetes., type: string,
-                            x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                          sourceSubnet: {description: No effect. meshd accepts it and ignores it., type: string, x-kubernetes-preserve-unknown-fields: true,
+                            nullable: true}
                           sourceLabels:
                             description: Restricts the rule to the sidecars of calling workloads that have all these labels.
                               Gateways ignore it.

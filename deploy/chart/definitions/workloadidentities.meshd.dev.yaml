@@ -36,7 +36,7 @@ spec:
                 x-kubernetes-preserve-unknown-fields: true
                 nullable: true
               selectors:
-                description: Conditions on a process. All fields that you set must match, each with one of its values.
+                description: Conditions on a process, of which you must set at least one.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
                 properties:

@@ -43,8 +43,8 @@ class Action(StrEnum):
 class AccessList:
     """Blocks or admits callers by a list of addresses, identities or API keys.
 
-    The list is the union of ``entries``, ``file``, ``url`` and ``secret``. If loading fails, the proxies keep the last
-    list.
+    The list is the union of ``entries``, ``file``, ``url`` and ``secret``. If a file or URL fails to load, the proxies
+    keep its last entries.
 
     ``from``, ``to`` and ``when`` limit it to some requests. Several ``ALLOW`` lists are alternatives only if these
     fields and ``by`` are equal.
@@ -64,10 +64,11 @@ class AccessList:
     refresh: Duration = Duration(60.0)
     """The time between two fetches of ``url``."""
     failOpen: bool | None = None
-    """Whether callers pass until the list has loaded for the first time. By default, they pass only a ``DENY`` list
-    without a ``secret``."""
+    """Whether callers pass while the file or URL has never loaded, or the Secret is missing or invalid. By default,
+    they pass only a ``DENY`` list without a ``secret``."""
     secret: str = ""
-    """A Secret of this namespace, whose key ``entries`` has further entries."""
+    """A Secret of this namespace, whose key ``entries`` has further entries. In the root namespace, the sidecars of
+    other namespaces do not get it, so they need a ``file`` or ``url``."""
     from_: tuple[From, ...] = ()
     to: tuple[To, ...] = ()
     when: tuple[Condition, ...] = ()

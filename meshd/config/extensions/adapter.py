@@ -37,7 +37,7 @@ class Adapter:
     """
 
     file: str = ""
-    """A Python file in the directory that the proxy got with ``--adapters``."""
+    """A Python file in the directory that the proxy got with ``--adapters``. You must set it."""
     name: str = "adapter"
     """The function or class in this file."""
     settings: Map[str, IntOrString] = Map()

@@ -39,12 +39,13 @@ class EgressPolicy:
     """
 
     host: str
-    """The external host, such as ``api.example.com``."""
+    """One external host without a wildcard, such as ``api.example.com``."""
     serviceAccounts: tuple[str, ...] = ()
-    """The workloads that may call it, each as ``NAME`` or ``NAMESPACE/NAME``."""
+    """The service accounts that may call it, each as ``NAME`` or ``NAMESPACE/NAME``; without any, the policy allows no
+    caller."""
     keys: tuple[ApiKey, ...] = ()
-    """Headers for the requests to this host. A proxy sends them only over TLS with a verified certificate, and
-    otherwise refuses the request."""
+    """Headers for the requests to this host, which needs a ServiceEntry in this namespace. A proxy sends them only over
+    TLS with a verified certificate, and otherwise refuses the request."""
     allowIntercepts: bool = False
     """Whether ``meshd intercept`` may call a host with ``keys``. This gives the keys to the developer's machine."""
 

@@ -79,7 +79,7 @@ class ErrorPage:
     """
 
     html: str
-    """The page, which is sent unchanged."""
+    """The page, of at most 32 KiB, which is sent unchanged."""
     statuses: tuple[UInt32, ...] = (502, 503, 504)
     """The status codes for which it is sent."""
 

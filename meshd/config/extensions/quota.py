@@ -46,8 +46,8 @@ class Quota:
     selector: WorkloadSelector | None = None
     targetRefs: tuple[PolicyTargetReference, ...] = ()
     by: tuple[str, ...] = ()
-    """Attributes of requests, as in a RateLimit. Each combination of their values is one consumer. Without them, all
-    requests share the amount."""
+    """Attributes of requests, as in a RateLimit: each combination of their values is one consumer, and a missing value
+    counts as empty. Without them, all requests share the amount."""
     timeZone: str = ""
     """The zone in which a period begins at midnight, such as ``Europe/Paris``: UTC by default."""
     cost: UInt32 = 1
@@ -55,8 +55,8 @@ class Quota:
     costHeader: str = ""
     """A response header in which the application states the cost instead."""
     failureModeDeny: bool = False
-    """Whether requests get 503 while the control plane does not respond. Otherwise each proxy admits what was left, or
-    the whole amount for an unknown consumer, and reports it later."""
+    """Whether requests get 503 once a proxy has used its reserve and the control plane or Redis does not respond.
+    Otherwise each proxy admits what was left, or the whole amount for an unknown consumer, and reports it later."""
     quotaHeaders: bool = False
     """Whether every response states the remaining amount, not only a rejection."""
     redis: str = ""

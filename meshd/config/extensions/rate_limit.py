@@ -47,7 +47,8 @@ class Limit:
     by: tuple[str, ...] = ()
     """Each combination of these attributes has its own limit: ``source.principal``, ``source.namespace``,
     ``source.ip``, ``remote.ip``, ``request.host``, ``request.method``, ``request.path``, ``request.headers[NAME]``,
-    ``request.auth.principal`` or ``request.auth.claims[NAME]``. Without them, all requests share one."""
+    ``request.auth.principal`` or ``request.auth.claims[NAME]``. Without them, all requests share one, as do the
+    addresses of an IPv6 /64 network."""
     from_: tuple[From, ...] = ()
     to: tuple[To, ...] = ()
     when: tuple[Condition, ...] = ()

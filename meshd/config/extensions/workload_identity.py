@@ -50,6 +50,7 @@ class WorkloadIdentity:
     """The machines, by the names with which their node agents have joined: ``web-1``, ``web-*``, ``*.example.com``, or
     ``*`` for all. You must name one."""
     selectors: ProcessSelectors = ProcessSelectors()
+    """Conditions on a process, of which you must set at least one."""
     hint: str = ""
     """A text by which a process with several identities can tell them apart."""
     dnsNames: tuple[str, ...] = ()

@@ -17,7 +17,7 @@ import attrs
 
 SUPPORT: Final = {
     "REFUSED": "Not supported. meshd rejects a resource that sets it.",
-    "IRRELEVANT": "No effect. It concerns only Istio's own components or Kubernetes.",
+    "IRRELEVANT": "No effect. meshd accepts it and ignores it.",
     "UNSUPPORTED": "Not supported. meshd ignores it, with a warning.",
 }
 """The description of a field that one of these attributes of its class lists."""

@@ -211,7 +211,8 @@ class Percent:
 class WorkloadSelector:
     """Selects workloads by their labels. Without a selector or target, the resource applies to the whole namespace.
 
-    A resource in the root namespace (``istio-system``) applies to all namespaces.
+    A policy in the root namespace (``istio-system``) applies to all namespaces. The selector of a PeerAuthentication,
+    Telemetry, ProxyConfig or DestinationRule never selects workloads of other namespaces.
     """
 
     matchLabels: Labels = Map()
@@ -231,11 +232,13 @@ class PolicyTargetReference:
     """A resource of the same namespace to which the policy applies, instead of a selector."""
 
     kind: str
-    """``Gateway``, ``GatewayClass``, ``Service`` or ``ServiceEntry``."""
+    """``Gateway`` (of the Gateway API), ``Service``, ``ServiceEntry``, or ``GatewayClass`` with the name
+    ``istio-waypoint``."""
     name: str
     """The name of the resource."""
     group: str = ""
-    """Its API group, such as ``gateway.networking.k8s.io``. A Service has none."""
+    """Its API group: none for a Service, ``networking.istio.io`` for a ServiceEntry, and otherwise
+    ``gateway.networking.k8s.io``."""
     namespace: str = ""
     """It must be empty."""
 

@@ -28,7 +28,8 @@ class MutualTLS:
 
     mode: MutualTLSMode = MutualTLSMode.UNSET
     """``STRICT`` accepts only mutual TLS, ``PERMISSIVE`` also plaintext, and ``DISABLE`` only plaintext. ``UNSET``
-    inherits the mode of the namespace or mesh."""
+    inherits the mode of the workload, namespace or mesh; the default is ``PERMISSIVE``, but with ``--upstream`` only
+    for the sidecar's own machine."""
 
 
 @attrs.frozen
@@ -36,6 +37,8 @@ class PeerAuthentication:
     """Requires mutual TLS from the callers of workloads, or admits plaintext."""
 
     selector: WorkloadSelector | None = None
+    """Selects workloads of this namespace by their labels, but none in the root namespace. Without it, the resource
+    applies to the whole namespace, or in the root namespace to the mesh."""
     mtls: MutualTLS | None = None
     portLevelMtls: Map[str, MutualTLS] = Map()
     """Other modes for single ports of the workload, such as ``{"9090": {mode: PERMISSIVE}}``. It needs a ``selector``.
@@ -77,7 +80,7 @@ class JWTRule:
     """
 
     issuer: str = ""
-    """The value that the claim ``iss`` must have."""
+    """The value that the claim ``iss`` must have. Without it, you must set ``jwksUri``, and any issuer is accepted."""
     audiences: tuple[str, ...] = ()
     """The claim ``aud`` must have one of these values. Without them, any audience is accepted."""
     jwksUri: str = ""
@@ -101,7 +104,7 @@ class JWTRule:
     spaceDelimitedClaims: tuple[str, ...] = ()
     """Further claims that are lists with spaces between their values, as ``scope`` and ``permission`` are."""
     presence: Presence = Presence.OPTIONAL
-    """With ``REQUIRED``, a request without a token of this issuer gets 401."""
+    """With ``REQUIRED``, a request without a token of this issuer gets 401, unless it is a CORS preflight."""
 
     OLD_NAMES: ClassVar[Map[str, str]] = Map({"jwks_uri": "jwksUri"})
 
@@ -167,7 +170,8 @@ class Source:
     notNamespaces: tuple[str, ...] = ()
     """Namespaces in which the caller must not be."""
     serviceAccounts: tuple[str, ...] = ()
-    """Service accounts from mutual TLS, as ``NAMESPACE/NAME``, or ``NAME`` in the policy's namespace."""
+    """Service accounts from mutual TLS, as ``NAMESPACE/NAME``, or ``NAME`` in the policy's namespace. They cannot have
+    ``*``, or be in one source with principals or namespaces."""
     notServiceAccounts: tuple[str, ...] = ()
     """Service accounts that the caller must not have."""
     ipBlocks: tuple[str, ...] = ()
@@ -237,7 +241,8 @@ class Operation:
     """
 
     hosts: tuple[str, ...] = attrs.field(default=(), converter=full_names)
-    """Values of the Host header, in any case, such as ``shop.example.com`` or ``*.example.com``."""
+    """Values of the Host header, in upper or lower case, such as ``shop.example.com`` or ``*.example.com``. An
+    ``ALLOW`` policy also compares the port, if the client sends one."""
     notHosts: tuple[str, ...] = attrs.field(default=(), converter=full_names)
     """Hosts that the request must not have."""
     ports: tuple[str, ...] = ()

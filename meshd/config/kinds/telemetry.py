@@ -215,6 +215,8 @@ class Telemetry:
     """Configures the traces, metrics and access logs of workloads, a namespace or the whole mesh."""
 
     selector: WorkloadSelector | None = None
+    """Selects workloads of this namespace by their labels. Without a selector or target, the resource applies to the
+    whole namespace, or in the root namespace to the mesh."""
     targetRef: PolicyTargetReference | None = None
     """The older form of ``targetRefs``, for one resource."""
     targetRefs: tuple[PolicyTargetReference, ...] = ()

@@ -47,7 +47,8 @@ class Rollout:
     maxErrorIncrease: float = 1.0
     """The new version is rolled back if its error rate is higher by more than these percentage points."""
     maxLatencyFactor: float = 2.0
-    """The new version is rolled back if its latency is more than this many times as high."""
+    """The new version is rolled back if its p50, p90 or p99 latency is more than this many times as high, and more than
+    5 ms higher."""
     manualStart: bool = False
     """Whether a new version gets no requests until ``meshd rollout start``, so that testers can try it first."""
     versionCookie: bool = True

@@ -242,7 +242,8 @@ class HTTPRouteTimeouts:
     request: Duration | None = None
     """The time limit for the whole response, including retries, such as ``10s``."""
     backendRequest: Duration | None = None
-    """The time limit of each attempt, which cannot be longer than ``request``."""
+    """The time limit of each attempt, which cannot be longer than ``request``. If the rule has no ``retry``, it limits
+    all attempts together."""
 
 
 @attrs.frozen
@@ -289,8 +290,9 @@ class HTTPRoute:
     """The hosts to route at a Gateway, such as ``shop.example.com`` or ``*.example.com``. The default is all hosts of
     the listener."""
     rules: tuple[HTTPRouteRule, ...] = (HTTPRouteRule(),)
-    """The rules, of which the most specific match applies: an exact path, then the longest prefix, then a regular
-    expression. Among equal ones, the first applies."""
+    """The rules, of which the most specific match applies: an exact path, the longest prefix, a regular expression, and
+    last the prefix ``/`` without other conditions. Ties go to a match with a method, then with more headers, then with
+    more query parameters, then to the first."""
     useDefaultGateways: DefaultScope = DefaultScope.NONE
     """With ``All``, the route also attaches to each Gateway with ``defaultScope: All`` that accepts it."""
 

@@ -353,8 +353,8 @@ class ClientTLSSettings:
     """Instead of files: a Secret in the proxy's namespace with ``ca.crt``, and for ``MUTUAL`` also ``tls.crt`` and
     ``tls.key``. Sidecars use it only if the DestinationRule has a ``workloadSelector``."""
     caCertCredentialName: str = ""
-    """A Secret whose ``ca.crt`` verifies the server. It takes precedence over ``caCertificates`` and
-    ``credentialName``."""
+    """A Secret whose ``ca.crt`` verifies the server, instead of ``caCertificates`` and ``credentialName``. Sidecars use
+    it only if the DestinationRule has a ``workloadSelector``."""
     subjectAltNames: tuple[str, ...] = ()
     """The server's certificate must have one of these names. The default is the ServiceEntry's ``subjectAltNames``, or
     else the server name or the service's host."""
@@ -372,6 +372,7 @@ class PortTrafficPolicy:
     """The settings for one port.
 
     They replace all blocks of the surrounding policy except ``tunnel``, so repeat those that you need, such as ``tls``.
+    The port then gets no ``proxyProtocol`` or ``retryBudget`` from that policy.
     """
 
     port: PortSelector | None = None

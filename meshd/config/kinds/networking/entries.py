@@ -64,10 +64,11 @@ class ServicePort:
     name: str
     """A unique name for the port, such as ``https``. It does not declare the protocol."""
     protocol: str = ""
-    """``HTTP``, ``HTTP2``, ``GRPC``, ``HTTPS``, ``TLS`` or ``TCP``, as the client sends it. Without it, the proxy
-    detects the protocol."""
+    """``HTTP``, ``HTTP2``, ``GRPC``, ``HTTPS``, ``TLS`` or ``TCP``, as the client sends it. Without it, ports 25, 53,
+    3306 and 27017 are TCP, and on others the proxy detects the protocol."""
     targetPort: UInt32 = 0
-    """The port on which the endpoints listen. 0 means the same as ``number``."""
+    """The port on which the endpoints listen, where 0 means the same as ``number``. It has no effect with ``resolution:
+    NONE``."""
 
 
 @attrs.frozen
@@ -91,7 +92,8 @@ class ServiceEntry:
     endpoints: tuple[WorkloadEntry, ...] = ()
     """The servers of the service. With ``resolution: DNS``, the default is the host itself."""
     workloadSelector: LabelsSelector | None = None
-    """Instead of ``endpoints``: uses the workloads of this namespace that have these labels."""
+    """Instead of ``endpoints``: uses the workloads of this namespace that have these labels. Set ``resolution: STATIC``
+    with it."""
     exportTo: tuple[str, ...] = ()
     """The namespaces that can see the service: names, ``.`` for this one, or ``*`` for all. The default is MeshConfig's
     ``defaultServiceExportTo``, which is all."""

@@ -22,9 +22,10 @@ class Port:
     """A port on which a proxy listens, and its protocol."""
 
     number: UInt32 = 0
-    """The port number, such as 443."""
+    """The port number, such as 443, which you must set."""
     protocol: str = ""
-    """``HTTP``, ``HTTPS``, ``HTTP2``, ``GRPC``, ``GRPC-WEB``, ``TLS``, ``TCP`` or ``MONGO``."""
+    """``HTTP``, ``HTTPS``, ``HTTP2``, ``GRPC``, ``GRPC-WEB``, ``TLS``, ``TCP``, ``MONGO``, ``MYSQL`` or ``REDIS``. A
+    Gateway's port must have one."""
     name: str = ""
     """A name for the port, such as ``https``. A Gateway's port must have one."""
     targetPort: UInt32 = 0
@@ -61,8 +62,7 @@ class TLSCertificate:
     privateKey: str = ""
     """The PEM file with the certificate's key."""
     caCertificates: str = ""
-    """The PEM file with the CAs that verify clients. Only the first one in the list is used, and only if the server has
-    no ``caCertificates`` of its own."""
+    """No effect: to verify clients, set ``caCertificates`` or ``caCertCredentialName`` beside ``tlsCertificates``."""
 
 
 @attrs.frozen
@@ -98,13 +98,14 @@ class ServerTLSSettings:
     tlsCertificates: tuple[TLSCertificate, ...] = ()
     """Instead of ``serverCertificate`` and ``privateKey``: the files of up to two certificates, for RSA and ECDSA."""
     subjectAltNames: tuple[str, ...] = ()
-    """A client's certificate must have one of these names. Without them, any name is accepted."""
+    """In the mutual modes, a client must send a certificate with one of these names, even with ``OPTIONAL_MUTUAL``.
+    Without them, any name is accepted, and a Sidecar cannot set them."""
     verifyCertificateSpki: tuple[str, ...] = ()
-    """Accepts only client certificates whose public key has one of these SHA-256 hashes, in base64, or that
-    ``verifyCertificateHash`` lists."""
+    """In the mutual modes, accepts only client certificates whose public key has one of these SHA-256 hashes, in
+    base64, or that ``verifyCertificateHash`` lists."""
     verifyCertificateHash: tuple[str, ...] = ()
-    """Accepts only client certificates that have one of these SHA-256 fingerprints, in hexadecimal, or whose key
-    ``verifyCertificateSpki`` lists."""
+    """In the mutual modes, accepts only client certificates that have one of these SHA-256 fingerprints, in
+    hexadecimal, or whose key ``verifyCertificateSpki`` lists."""
     minProtocolVersion: TLSProtocol = TLSProtocol.TLS_AUTO
     """The oldest TLS version to accept; versions below 1.2 need ``--envoy``. ``TLS_AUTO`` means 1.2, unless
     MeshConfig's ``tlsDefaults`` (``meshMTLS`` for ``ISTIO_MUTUAL``) sets another."""
@@ -234,12 +235,13 @@ class Sidecar:
     """The labels of the workloads in this namespace to which it applies. Without it, the resource is the default for
     its namespace, or in the root namespace for the mesh."""
     ingress: tuple[IstioIngressListener, ...] = ()
-    """The only ports on which the sidecar accepts traffic. Without it, the sidecar serves all ports of the workload."""
+    """The ports that the sidecar serves, instead of those of the workload's services. It blocks no other port: captured
+    connections to those still reach the application."""
     egress: tuple[IstioEgressListener, ...] = ()
     """The services that the sidecar knows. Without it, it knows all that are exported to its namespace."""
     inboundConnectionPool: ConnectionPoolSettings | None = None
-    """Limits the connections and requests to the application. The default is the ``connectionPool`` of its service's
-    DestinationRule."""
+    """Limits the connections and requests to the application; ``tcpKeepalive`` and ``h2UpgradePolicy`` have no effect
+    here. The default is the ``connectionPool`` of its service's DestinationRule."""
     outboundTrafficPolicy: OutboundTrafficPolicy | None = None
     """What the sidecar does with calls to unknown hosts. The default is MeshConfig's ``outboundTrafficPolicy``."""
 

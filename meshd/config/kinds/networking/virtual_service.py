@@ -226,7 +226,8 @@ class HTTPRetry:
     """The time limit of each attempt, such as ``500ms``. Without it, only the rule's ``timeout`` applies."""
     retryOn: str = ""
     """The failures to retry, separated by commas, such as ``5xx``, ``gateway-error``, ``reset``, ``429`` or gRPC's
-    ``unavailable``. The default is ``connect-failure,refused-stream``."""
+    ``unavailable``; the default is ``connect-failure,refused-stream``. After a reset or timeout, POST, PATCH and gRPC
+    calls are repeated only if the service has not received them."""
     retryRemoteLocalities: bool | None = None
     """With ``true``, a retry can go to another locality after two failures."""
     retryIgnorePreviousHosts: bool | None = None
@@ -392,7 +393,7 @@ class TLSMatchAttributes:
     """The server names (SNI) to match, such as ``api.example.com`` or ``*.example.com``. They must be among the
     VirtualService's ``hosts``."""
     destinationSubnets: tuple[str, ...] = ()
-    """At a sidecar, matches the address that the client called, as in ``10.1.0.0/16``."""
+    """At a sidecar, matches the address that the client called, as in ``10.1.0.0/16``. Gateways ignore it."""
     port: UInt32 = 0
     """Restricts the rule to connections to this port of the service or gateway. With 0, it applies to all ports."""
     sourceLabels: Labels = Map()
@@ -418,7 +419,7 @@ class L4MatchAttributes:
     """A condition on TCP connections. All fields that you set must match."""
 
     destinationSubnets: tuple[str, ...] = ()
-    """At a sidecar, matches the address that the client called, as in ``10.1.0.0/16``."""
+    """At a sidecar, matches the address that the client called, as in ``10.1.0.0/16``. Gateways ignore it."""
     port: UInt32 = 0
     """Restricts the rule to connections to this port of the service or gateway. With 0, it applies to all ports."""
     sourceSubnet: str = ""
@@ -458,10 +459,11 @@ class VirtualService:
     """The rules for HTTP and gRPC requests. The first one that matches applies, and if none does, the response is 404.
     """
     tls: tuple[TLSRoute, ...] = ()
-    """The rules for TLS connections that the proxy forwards without decrypting them. The first one that matches
-    applies."""
+    """The rules for TLS connections that the proxy forwards without decrypting them. The most specific match applies,
+    such as an exact server name before a wildcard, and among equal ones the first."""
     tcp: tuple[TCPRoute, ...] = ()
-    """The rules for other TCP connections. The first one that matches applies."""
+    """The rules for other TCP connections. The first one that matches applies, except that a narrower
+    ``destinationSubnets`` takes precedence over a wider one."""
     exportTo: tuple[str, ...] = ()
     """The namespaces whose proxies use these routes: names, ``.`` for this one, or ``*`` for all. The default is
     MeshConfig's ``defaultVirtualServiceExportTo``, which is all."""
