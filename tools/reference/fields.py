@@ -155,8 +155,13 @@ def default_text(field: Any) -> str:
 
 def link(cls: type[Any], folder: str = "") -> str:
     """A link to the section of a class, whose page is in ``folder``."""
-    anchor = "fields" if is_whole_page(cls) else cls.__name__.lower()
-    return f"[{cls.__name__}]({folder}{homes()[cls]}.md#{anchor})"
+    anchor = "fields" if is_whole_page(cls) else name_of(cls).lower()
+    return f"[{name_of(cls)}]({folder}{homes()[cls]}.md#{anchor})"
+
+
+def name_of(cls: type[Any]) -> str:
+    """The name of a class, or for that of a kind, the value of ``kind``."""
+    return next((kind.name for kind in KINDS if kind.resource is cls), cls.__name__)
 
 
 def is_whole_page(cls: type[Any]) -> bool:
@@ -208,7 +213,7 @@ def _prose(resource: type[Any]) -> str:
 
 def section(resource: type[Any]) -> str:
     """One class: its purpose, and its fields."""
-    text = "\n## Fields\n" if is_whole_page(resource) else f"\n## {resource.__name__}\n\n{_prose(resource)}\n"
+    text = "\n## Fields\n" if is_whole_page(resource) else f"\n## {name_of(resource)}\n\n{_prose(resource)}\n"
     known = dict(fields(resource))
     rows = [
         (f"`{name}`", type_text(field.type), default_text(field), describe_field(resource, name).replace("|", "\\|"))

@@ -211,3 +211,8 @@ def test_each_supported_field_is_described() -> None:
     descriptions = {f"{each.__name__}.{name}": describe_field(each, name) for each, name in supported}
     assert [name for name, text in descriptions.items() if not text.endswith(".")] == []
     assert [name for name, text in pages().items() if re.search(r"`[a-z]+_`", text)] == []
+
+
+def test_the_list_has_the_names_that_documents_use() -> None:
+    page = pages()["fields.md"]
+    assert [kind.name for kind in KINDS if f"| [{kind.name}](" not in page] == []
