@@ -15,12 +15,14 @@ from typing import Annotated, Any, Final, get_args, get_origin
 
 import attrs
 
+from meshd.config.kinds.fields import Map
+
 SUPPORT: Final = {
     "REFUSED": "Not supported. meshd rejects a resource that sets it.",
     "IRRELEVANT": "No effect. meshd accepts it and ignores it.",
     "UNSUPPORTED": "Not supported. meshd ignores it, with a warning.",
 }
-"""The description of a field that one of these attributes of its class lists."""
+"""The description of a field that one of these attributes of its class lists without a reason."""
 
 
 def fields(resource: type[Any]) -> Iterator[tuple[str, Any]]:
@@ -49,8 +51,8 @@ def paragraphs_of(cls: type[Any]) -> list[str]:
 def describe_field(cls: type[Any], name: str) -> str:
     """The description of a field, in Markdown; "" if it has none."""
     for group, description in SUPPORT.items():
-        if name in getattr(cls, group, ()):
-            return description
+        if name in (names := getattr(cls, group, ())):
+            return f"No effect: {names[name]}." if group == "IRRELEVANT" and isinstance(names, Map) else description
     description = _own_description(cls, name)
     if not description and (inner := class_within(dict(fields(cls))[name].type)) is not None:
         description = paragraphs_of(inner)[0]

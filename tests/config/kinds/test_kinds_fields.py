@@ -11,6 +11,7 @@ import pytest
 from meshd.config.extensions.registry import KINDS
 from meshd.config.kinds.descriptions import class_within, describe_field, fields
 from meshd.config.kinds.mesh.config import MeshConfig, MeshNetworks
+from meshd.config.kinds.networking.virtual_service import HTTPRoute
 from tests.support.builders.corpus import expectations
 from tools.reference.fields import MESH_ROOTS, classes, pages, roots, status_of, type_text
 
@@ -216,3 +217,7 @@ def test_each_supported_field_is_described() -> None:
 def test_the_list_has_the_names_that_documents_use() -> None:
     page = pages()["fields.md"]
     assert [kind.name for kind in KINDS if f"| [{kind.name}](" not in page] == []
+
+
+def test_a_field_without_an_effect_has_the_reason_of_its_finding() -> None:
+    assert describe_field(HTTPRoute, "appendHeaders") == "No effect: Istio has removed it; use headers."
