@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import re
 import types
 from collections.abc import Iterable, Mapping
@@ -14,11 +13,10 @@ from typing import Annotated, Any, Union, get_args, get_origin
 import attrs
 
 from meshd.config.extensions.registry import KINDS
-from meshd.config.kinds.descriptions import class_within, describe_field, fields, paragraphs_of
+from meshd.config.kinds.descriptions import class_within, describe_default, describe_field, fields, paragraphs_of
 from meshd.config.kinds.fields import Base64, Duration, Int32, Int64, IntOrString, Map, Natural, UInt32, UInt64
 from meshd.config.kinds.mesh.config import MeshConfig, MeshNetworks
 from meshd.config.kinds.registry import FOREIGN_KINDS, GATEWAY_API, Kind
-from meshd.durations import format_duration
 from meshd.grouping import grouped
 
 ROOT = Path(__file__).parents[2]
@@ -137,20 +135,11 @@ def type_text(cls: Any) -> str:
 
 def default_text(field: Any) -> str:
     """A default in the form of a resource, "" if a missing field has its own meaning."""
-    default = field.default
-    if default is attrs.NOTHING:
+    if field.default is attrs.NOTHING:
         return "required"
-    if default in (None, "", ()) or isinstance(default, Map) or attrs.has(type(default)):
-        return ""
-    if isinstance(default, bool):
-        return f"`{str(default).lower()}`"
-    if isinstance(default, tuple):
-        if any(attrs.has(type(each)) for each in default):
-            return "an empty one"
-        return f"`{json.dumps(default)}`"
-    if "Duration" in str(field.type):
-        return f"`{format_duration(default)}`"
-    return f"`{default}`"
+    if isinstance(field.default, tuple) and field.default and class_within(field.type):
+        return "an empty one"
+    return describe_default(field)
 
 
 def link(cls: type[Any], folder: str = "") -> str:

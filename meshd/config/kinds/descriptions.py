@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import ast
 import inspect
+import json
 import sys
 from collections.abc import Iterator, Mapping
 from functools import cache
@@ -15,7 +16,8 @@ from typing import Annotated, Any, Final, get_args, get_origin
 
 import attrs
 
-from meshd.config.kinds.fields import Map
+from meshd.config.kinds.fields import Duration, Map
+from meshd.durations import format_duration
 
 SUPPORT: Final = {
     "REFUSED": "Not supported. meshd rejects a resource that sets it.",
@@ -57,6 +59,18 @@ def describe_field(cls: type[Any], name: str) -> str:
     if not description and (inner := class_within(dict(fields(cls))[name].type)) is not None:
         description = paragraphs_of(inner)[0]
     return description
+
+
+def describe_default(field: Any) -> str:
+    """The default of a field as a document has it, in Markdown; "" if it is empty or has fields of its own."""
+    default = field.default
+    if isinstance(default, tuple):
+        return f"`{json.dumps(default)}`" if default and class_within(field.type) is None else ""
+    if default == "" or not isinstance(default, str | int | float):
+        return ""
+    if isinstance(default, str):
+        return f"`{default}`"
+    return f"`{format_duration(default) if Duration in (field.type, *get_args(field.type)) else json.dumps(default)}`"
 
 
 def _own_description(cls: type[Any], name: str) -> str:

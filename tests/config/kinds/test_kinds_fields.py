@@ -12,6 +12,7 @@ from meshd.config.extensions.registry import KINDS
 from meshd.config.kinds.descriptions import class_within, describe_field, fields
 from meshd.config.kinds.mesh.config import MeshConfig, MeshNetworks
 from meshd.config.kinds.networking.virtual_service import HTTPRoute
+from meshd.control.kubernetes.definitions.schema import schema_of
 from tests.support.builders.corpus import expectations
 from tools.reference.fields import MESH_ROOTS, classes, pages, roots, status_of, type_text
 
@@ -221,3 +222,9 @@ def test_the_list_has_the_names_that_documents_use() -> None:
 
 def test_a_field_without_an_effect_has_the_reason_of_its_finding() -> None:
     assert describe_field(HTTPRoute, "appendHeaders") == "No effect: Istio has removed it; use headers."
+
+
+def test_a_schema_describes_the_defaults() -> None:
+    properties = schema_of(MeshConfig)["properties"]
+    assert "The default is `10s`." in properties["connectTimeout"]["description"]
+    assert "The default is" not in properties["proxyHttpPort"]["description"]

@@ -13,7 +13,7 @@ from typing import Annotated, Any, Final, get_args, get_origin
 
 import attrs
 
-from meshd.config.kinds.descriptions import SUPPORT, describe_field, fields, paragraphs_of
+from meshd.config.kinds.descriptions import SUPPORT, describe_default, describe_field, fields, paragraphs_of
 from meshd.config.kinds.fields import Duration, IntOrString, Map, Range
 from meshd.config.kinds.gateway_api import gateway, routes
 from meshd.config.kinds.gateway_api.references import DefaultScope, SessionPersistence
@@ -84,7 +84,12 @@ def _class_schema(cls: type[Any], *, defaults: bool) -> Schema:
     if cls is SessionPersistence:
         return schema
     properties = {name: _field_schema(cls, name, field, defaults=defaults) for name, field in fields(cls)}
-    for name in sorted({name for group in SUPPORT for name in getattr(cls, group, ())} - properties.keys()):
+    unsupported = {name for group in SUPPORT for name in getattr(cls, group, ())}
+    for name, field in fields(cls):
+        # Editors and kubectl explain show only the description. 0 and false are what a reader assumes.
+        if field.default and name not in unsupported and (default := describe_default(field)):
+            properties[name] = _described(properties[name], f"The default is {default}.")
+    for name in sorted(unsupported - properties.keys()):
         properties[name] = ANY | {"nullable": True}
     properties = {name: _described(each, describe_field(cls, name)) for name, each in properties.items()}
     properties |= {old: dict(properties[name]) for old, name in getattr(cls, "OLD_NAMES", {}).items()}
