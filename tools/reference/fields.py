@@ -26,7 +26,9 @@ EXAMPLES = Path(__file__).with_name("examples")
 HEAD = """# Kinds and fields
 
 Each kind has a page with an example and all its fields.
-[`meshd schema`](cli/schema.md) gives your editor the same descriptions, and `kubectl explain` shows them in a cluster.
+A [JSON Schema](../install/by-hand.md#editor-completion-and-validation-json-schema) gives your editor the same descriptions.
+`kubectl explain` shows them for the CRDs that meshd has installed.
+The fields of a [MeshTest](testing.md#meshd-test) and the supported [EnvoyFilter patches](../traffic/envoy-filters.md) have their own pages.
 
 An unknown field is an error, and the message suggests similar names.
 `int32` and similar types have the range of their name, a duration has Go's format (`2s`, `1h30m`, `100ms`), and `bytes` is base64.
@@ -107,7 +109,8 @@ def type_text(cls: Any) -> str:
         rest = [type_text(each) for each in get_args(cls) if each is not type(None)]
         return " or ".join(dict.fromkeys("int or string" if set(rest) == {"int", "string"} else each for each in rest))
     if origin is tuple:
-        return f"{type_text(get_args(cls)[0])}[]"
+        item = type_text(get_args(cls)[0])
+        return f"list of {item}" if ", " in item else f"{item}[]"
     if origin is Map:
         return f"map of {type_text(get_args(cls)[1])}"
     named = {

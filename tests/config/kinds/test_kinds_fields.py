@@ -187,7 +187,8 @@ def plain(text: str) -> str:
 def istio_type(protos: Protos, message: Message, kind: str) -> str:
     """A field's type as the page has it; "a message" for any class."""
     if kind.startswith("repeated "):
-        return f"{istio_type(protos, message, kind.removeprefix('repeated '))}[]"
+        item = istio_type(protos, message, kind.removeprefix("repeated "))
+        return f"list of {item}" if ", " in item else f"{item}[]"
     if kind.startswith("map<"):
         return f"map of {istio_type(protos, message, kind.removesuffix('>').split(', ')[1])}"
     if kind in SCALARS:
