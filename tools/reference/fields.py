@@ -29,6 +29,7 @@ Each kind has a page with an example and all its fields.
 A [JSON Schema](../install/by-hand.md#editor-completion-and-validation-json-schema) gives your editor the same descriptions.
 `kubectl explain` shows them for the CRDs that meshd has installed.
 The fields of a [MeshTest](testing.md#meshd-test) and the supported [EnvoyFilter patches](../traffic/envoy-filters.md) have their own pages.
+[Labels and annotations](labels.md) lists the keys that you can write in `metadata`.
 
 An unknown field is an error, and the message suggests similar names.
 `int32` and similar types have the range of their name, a duration has Go's format (`2s`, `1h30m`, `100ms`), and `bytes` is base64.
