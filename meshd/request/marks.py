@@ -78,10 +78,9 @@ def set_marks(headers: Headers, marks: list[bytes]) -> None:
 
 def take_cookie(headers: Headers) -> list[bytes]:
     """Remove the cookie with the marks of a browser, and return these."""
-    cookies = b";".join(headers.get_all(COOKIE))
-    if NAME not in cookies:
+    if NAME not in (headers.get(COOKIE) or b""):
         return []
-    marks, others = _split(cookies.split(b";"))
+    marks, others = _split(b";".join(headers.get_all(COOKIE)).split(b";"))
     _replace(headers, COOKIE, b"; ".join(others))
     return marks
 

@@ -419,7 +419,7 @@ def _record_connection(
         head = _head_for_connection(head, exchange, pooled)
     if exchange.signed_url is not None:
         head = with_signed_url(exchange, exchange.signed_url, head)
-    if attempts.upstream.cluster.is_outside:
+    if attempts.upstream.is_outside:
         # Whoever has the mark of an intercept reaches a developer's machine.
         head = without_marks(head)
     if secrets is not None:

@@ -42,6 +42,8 @@ class Upstream(Members):
 
     def __init__(self, cluster: Cluster, connector: Connector, uniform: Callable[[], float]) -> None:
         super().__init__(cluster, uniform)
+        self.is_outside = cluster.is_outside
+        """Each request reads it, and the property of the cluster is not compiled."""
         self.connector = connector
         self.usage = Usage(cluster, connector.others)
         self._connections = Connections(
@@ -61,6 +63,7 @@ class Upstream(Members):
         if cluster == self.cluster and endpoints == self._endpoints:
             return
         self.cluster = cluster
+        self.is_outside = cluster.is_outside
         self.usage.adopt(cluster)
         self._connections.adopt()
         self._endpoints = endpoints
