@@ -200,8 +200,7 @@ def check_proxy_config(proxy: ProxyConfig, path: Path, namespace: str) -> Iterat
     if DNS_AUTO_ALLOCATE in proxy.proxyMetadata:
         yield warning(
             (*path, "proxyMetadata", DNS_AUTO_ALLOCATE),
-            f"{DNS_AUTO_ALLOCATE} is deprecated: addresses are allocated without it, and a ServiceEntry can turn this off "
-            "with a label",
+            f"{DNS_AUTO_ALLOCATE} is deprecated: remove it, because addresses are allocated without it",
         )
 
 

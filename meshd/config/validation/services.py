@@ -16,7 +16,7 @@ from meshd.config.kinds.networking.entries import (
     WorkloadEntry,
     WorkloadGroup,
 )
-from meshd.config.kinds.problems import Problem, error, no_effect, warning, with_paths
+from meshd.config.kinds.problems import Problem, error, no_effect, not_supported, warning, with_paths
 from meshd.config.model.hosts import is_ip
 from meshd.config.validation import fields, selectors
 from meshd.config.yaml.document import Document, Path
@@ -150,7 +150,8 @@ def validate_service_entry(document: Document) -> Iterator[Problem]:
     path: Path = ("spec",)
     yield from _check_hosts(entry, (*path, "hosts"))
     yield from _check_addresses(entry, (*path, "addresses"))
-    yield from _check_ports(entry, (*path, "ports"), allocated=_gets_addresses(document, entry))
+    yield from _check_ports(entry, (*path, "ports"))
+    yield from _check_allocation(document, entry)
     yield from _check_resolution(document, entry, path)
     yield from _check_endpoints(entry, (*path, "endpoints"))
     yield from check_labels_selector(entry.workloadSelector, (*path, "workloadSelector"), empty_selects="no workload")
@@ -199,12 +200,14 @@ def _is_catch_all(address: str) -> bool:
     return network.network_address.is_unspecified or network.prefixlen < MIN_PREFIX_LENGTH
 
 
-def _gets_addresses(document: Document, entry: ServiceEntry) -> bool:
-    """Whether the mesh would allocate virtual addresses for the hosts, as Istio does by default."""
-    return entry.resolution is not Resolution.NONE and document.labels.get(AUTO_ALLOCATE_LABEL, "").lower() != "false"
+def _check_allocation(document: Document, entry: ServiceEntry) -> Iterator[Problem]:
+    gets_addresses = entry.resolution is not Resolution.NONE and not entry.addresses
+    if gets_addresses and document.labels.get(AUTO_ALLOCATE_LABEL, "").lower() == "false":
+        message = "meshd ignores this label, so the hosts still get virtual addresses: set addresses to choose others"
+        yield not_supported(("metadata", "labels", AUTO_ALLOCATE_LABEL), message)
 
 
-def _check_ports(entry: ServiceEntry, path: Path, *, allocated: bool) -> Iterator[Problem]:
+def _check_ports(entry: ServiceEntry, path: Path) -> Iterator[Problem]:
     yield from fields.check_count(entry.ports, MAX_PORTS, path, "ports")
     numbers: set[int] = set()
     names: set[str] = set()
@@ -217,7 +220,7 @@ def _check_ports(entry: ServiceEntry, path: Path, *, allocated: bool) -> Iterato
             yield error((*port_path, "number"), f"port {port.number} appears twice")
         if port.name in names:
             yield error((*port_path, "name"), f'the port name "{port.name}" appears twice')
-        if not allocated and not entry.addresses and port.protocol in ("", "TCP"):
+        if entry.resolution is Resolution.NONE and not entry.addresses and port.protocol in ("", "TCP"):
             yield warning(
                 port_path,
                 f"port {port.number} is TCP and the entry has no addresses and gets none, so it matches every address",

@@ -103,21 +103,17 @@ def test_bad(spec: str, message: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("metadata", "spec", "warns"),
+    ("spec", "warning"),
     [
-        ("", f"hosts: [a.b], {TCP}", True),
-        ("", f"hosts: [a.b], {TCP}, addresses: [10.0.0.1]", False),
-        ("", f"hosts: [a.b], {TCP}, resolution: DNS", False),
-        (
-            "labels: {networking.istio.io/enable-autoallocate-ip: 'false'}",
-            f"hosts: [a.b], {TCP}, resolution: DNS",
-            True,
-        ),
+        (f"hosts: [a.b], {TCP}", "so it matches every address"),
+        (f"hosts: [a.b], {TCP}, addresses: [10.0.0.1]", ""),
+        (f"hosts: [a.b], {TCP}, resolution: DNS", "the hosts still get virtual addresses"),
     ],
 )
-def test_a_port_without_an_address_of_its_own(metadata: str, spec: str, *, warns: bool) -> None:
+def test_a_port_that_asks_for_no_virtual_address(spec: str, warning: str) -> None:
+    metadata = "labels: {networking.istio.io/enable-autoallocate-ip: 'false'}"
     found = problem_lines(document("ServiceEntry", f"{{{spec}}}", metadata=metadata))
-    assert any("so it matches every address" in line for line in found) is warns
+    assert [warning in line for line in found] == ([True] if warning else [])
 
 
 def test_a_waypoint_looks_nobody_up() -> None:
