@@ -29,13 +29,14 @@ spec:
             x-kubernetes-preserve-unknown-fields: true
             properties:
               action:
-                description: '`DENY` rejects the callers in the list. `ALLOW` rejects those that are not in it.'
+                description: '`DENY` rejects the callers in the list. `ALLOW` rejects those that are not in it. The default
+                  is `DENY`.'
                 type: string
                 enum: [DENY, ALLOW]
                 x-kubernetes-preserve-unknown-fields: true
               by: {description: 'What the list contains: `remote.ip` (the client''s address, behind trusted proxies), `source.ip`
-                  (the address of the connection), `source.principal` or `request.headers[NAME]`.', type: string, x-kubernetes-preserve-unknown-fields: true,
-                nullable: true}
+                  (the address of the connection), `source.principal` or `request.headers[NAME]`. The default is `remote.ip`.',
+                type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
               entries:
                 description: Addresses such as `192.0.2.7` and `192.0.2.0/24`, or other values, which can have `*` at one
                   end.
@@ -47,9 +48,9 @@ spec:
                 x-kubernetes-preserve-unknown-fields: true, nullable: true}
               url: {description: A URL from which the proxies fetch further entries., type: string, x-kubernetes-preserve-unknown-fields: true,
                 nullable: true}
-              refresh: {description: 'The time between two fetches of `url`. A duration, such as 2s, 100ms or 1h30m.', type: string,
-                pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
-                nullable: true}
+              refresh: {description: 'The time between two fetches of `url`. The default is `60s`. A duration, such as 2s,
+                  100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$",
+                x-kubernetes-preserve-unknown-fields: true, nullable: true}
               failOpen: {description: 'Whether callers pass while the file or URL has never loaded, or the Secret is missing
                   or invalid. By default, they pass only a `DENY` list without a `secret`.', type: boolean, x-kubernetes-preserve-unknown-fields: true,
                 nullable: true}

@@ -28,7 +28,7 @@ spec:
             properties:
               file: {description: A Python file in the directory that the proxy got with `--adapters`. You must set it., type: string,
                 x-kubernetes-preserve-unknown-fields: true, nullable: true}
-              name: {description: The function or class in this file., type: string, x-kubernetes-preserve-unknown-fields: true,
+              name: {description: The function or class in this file. The default is `adapter`., type: string, x-kubernetes-preserve-unknown-fields: true,
                 nullable: true}
               settings:
                 description: Values that the code gets.
@@ -36,9 +36,9 @@ spec:
                 x-kubernetes-preserve-unknown-fields: true
                 additionalProperties: {x-kubernetes-int-or-string: true, nullable: true}
                 nullable: true
-              timeout: {description: 'The time in which the code must decide. A duration, such as 2s, 100ms or 1h30m.', type: string,
-                pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
-                nullable: true}
+              timeout: {description: 'The time in which the code must decide. The default is `100ms`. A duration, such as
+                  2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BC\
+                  s|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true, nullable: true}
               failOpen: {description: Whether a request is forwarded if the code fails. Otherwise it gets 500., type: boolean,
                 x-kubernetes-preserve-unknown-fields: true, nullable: true}
               threaded: {description: Runs the code in a child process. Set it if the code blocks or needs asyncio., type: boolean,

@@ -275,7 +275,7 @@ spec:
                 nullable: true
               action:
                 description: What happens to matching requests. `AUDIT` only marks them in the access log, and `CUSTOM` asks
-                  the `provider`.
+                  the `provider`. The default is `ALLOW`.
                 type: string
                 enum: [ALLOW, DENY, AUDIT, CUSTOM]
                 x-kubernetes-preserve-unknown-fields: true

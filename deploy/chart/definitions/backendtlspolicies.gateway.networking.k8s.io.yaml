@@ -85,7 +85,7 @@ spec:
                     x-kubernetes-preserve-unknown-fields: true
                 required: [hostname]
               options:
-                description: No effect. meshd accepts it and ignores it.
+                description: 'No effect: these options are for other controllers, and meshd has no options of its own.'
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
                 additionalProperties: {type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}

@@ -298,7 +298,7 @@ spec:
                             x-kubernetes-preserve-unknown-fields: true, nullable: true}
                           h2UpgradePolicy:
                             description: With `UPGRADE`, the proxy sends HTTP/1.1 requests to the host over HTTP/2. `DEFAULT`
-                              follows MeshConfig's `h2UpgradePolicy`.
+                              follows MeshConfig's `h2UpgradePolicy`. The default is `DEFAULT`.
                             type: string
                             enum: [DEFAULT, DO_NOT_UPGRADE, UPGRADE]
                             x-kubernetes-preserve-unknown-fields: true
@@ -375,7 +375,7 @@ spec:
                     properties:
                       mode:
                         description: '`DISABLE` sends plaintext, `SIMPLE` uses TLS, and `MUTUAL` also sends your client certificate.
-                          `ISTIO_MUTUAL` uses the mesh''s mutual TLS.'
+                          `ISTIO_MUTUAL` uses the mesh''s mutual TLS. The default is `DISABLE`.'
                         type: string
                         enum: [DISABLE, SIMPLE, MUTUAL, ISTIO_MUTUAL]
                         x-kubernetes-preserve-unknown-fields: true
@@ -692,7 +692,7 @@ spec:
                                     s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true, nullable: true}
                                 h2UpgradePolicy:
                                   description: With `UPGRADE`, the proxy sends HTTP/1.1 requests to the host over HTTP/2.
-                                    `DEFAULT` follows MeshConfig's `h2UpgradePolicy`.
+                                    `DEFAULT` follows MeshConfig's `h2UpgradePolicy`. The default is `DEFAULT`.
                                   type: string
                                   enum: [DEFAULT, DO_NOT_UPGRADE, UPGRADE]
                                   x-kubernetes-preserve-unknown-fields: true
@@ -771,7 +771,7 @@ spec:
                           properties:
                             mode:
                               description: '`DISABLE` sends plaintext, `SIMPLE` uses TLS, and `MUTUAL` also sends your client
-                                certificate. `ISTIO_MUTUAL` uses the mesh''s mutual TLS.'
+                                certificate. `ISTIO_MUTUAL` uses the mesh''s mutual TLS. The default is `DISABLE`.'
                               type: string
                               enum: [DISABLE, SIMPLE, MUTUAL, ISTIO_MUTUAL]
                               x-kubernetes-preserve-unknown-fields: true
@@ -824,7 +824,7 @@ spec:
                     x-kubernetes-preserve-unknown-fields: true
                     properties:
                       version:
-                        description: '`V1` is the text format, and `V2` the binary one.'
+                        description: '`V1` is the text format, and `V2` the binary one. The default is `V1`.'
                         type: string
                         enum: [V1, V2]
                         x-kubernetes-preserve-unknown-fields: true
@@ -1137,7 +1137,7 @@ spec:
                                     s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true, nullable: true}
                                 h2UpgradePolicy:
                                   description: With `UPGRADE`, the proxy sends HTTP/1.1 requests to the host over HTTP/2.
-                                    `DEFAULT` follows MeshConfig's `h2UpgradePolicy`.
+                                    `DEFAULT` follows MeshConfig's `h2UpgradePolicy`. The default is `DEFAULT`.
                                   type: string
                                   enum: [DEFAULT, DO_NOT_UPGRADE, UPGRADE]
                                   x-kubernetes-preserve-unknown-fields: true
@@ -1216,7 +1216,7 @@ spec:
                           properties:
                             mode:
                               description: '`DISABLE` sends plaintext, `SIMPLE` uses TLS, and `MUTUAL` also sends your client
-                                certificate. `ISTIO_MUTUAL` uses the mesh''s mutual TLS.'
+                                certificate. `ISTIO_MUTUAL` uses the mesh''s mutual TLS. The default is `DISABLE`.'
                               type: string
                               enum: [DISABLE, SIMPLE, MUTUAL, ISTIO_MUTUAL]
                               x-kubernetes-preserve-unknown-fields: true
@@ -1542,7 +1542,7 @@ spec:
                                         nullable: true}
                                       h2UpgradePolicy:
                                         description: With `UPGRADE`, the proxy sends HTTP/1.1 requests to the host over HTTP/2.
-                                          `DEFAULT` follows MeshConfig's `h2UpgradePolicy`.
+                                          `DEFAULT` follows MeshConfig's `h2UpgradePolicy`. The default is `DEFAULT`.
                                         type: string
                                         enum: [DEFAULT, DO_NOT_UPGRADE, UPGRADE]
                                         x-kubernetes-preserve-unknown-fields: true
@@ -1623,7 +1623,7 @@ spec:
                                 properties:
                                   mode:
                                     description: '`DISABLE` sends plaintext, `SIMPLE` uses TLS, and `MUTUAL` also sends your
-                                      client certificate. `ISTIO_MUTUAL` uses the mesh''s mutual TLS.'
+                                      client certificate. `ISTIO_MUTUAL` uses the mesh''s mutual TLS. The default is `DISABLE`.'
                                     type: string
                                     enum: [DISABLE, SIMPLE, MUTUAL, ISTIO_MUTUAL]
                                     x-kubernetes-preserve-unknown-fields: true
@@ -1680,7 +1680,7 @@ spec:
                           x-kubernetes-preserve-unknown-fields: true
                           properties:
                             version:
-                              description: '`V1` is the text format, and `V2` the binary one.'
+                              description: '`V1` is the text format, and `V2` the binary one. The default is `V1`.'
                               type: string
                               enum: [V1, V2]
                               x-kubernetes-preserve-unknown-fields: true

@@ -53,7 +53,7 @@ spec:
                       properties:
                         mode:
                           description: With `Terminate`, the gateway decrypts the traffic. With `Passthrough`, a `TLS` listener
-                            forwards it encrypted.
+                            forwards it encrypted. The default is `Terminate`.
                           type: string
                           enum: [Terminate, Passthrough]
                           x-kubernetes-preserve-unknown-fields: true
@@ -69,8 +69,8 @@ spec:
                               name: {description: The Secret's name., type: string, x-kubernetes-preserve-unknown-fields: true}
                               group: {description: 'The API group, which is empty for a Secret.', type: string, x-kubernetes-preserve-unknown-fields: true,
                                 default: ''}
-                              kind: {description: 'The kind, which must be `Secret`.', type: string, x-kubernetes-preserve-unknown-fields: true,
-                                default: Secret}
+                              kind: {description: 'The kind, which must be `Secret`. The default is `Secret`.', type: string,
+                                x-kubernetes-preserve-unknown-fields: true, default: Secret}
                               namespace: {description: 'The Secret''s namespace, by default that of this resource. Any other
                                   namespace needs a ReferenceGrant.', type: string, x-kubernetes-preserve-unknown-fields: true}
                             required: [name]
@@ -93,7 +93,7 @@ spec:
                           properties:
                             from:
                               description: '`Same` accepts routes from the listener''s namespace, `All` from any, and `Selector`
-                                from those that `selector` matches.'
+                                from those that `selector` matches. The default is `Same`.'
                               type: string
                               enum: [All, Selector, Same]
                               x-kubernetes-preserve-unknown-fields: true
@@ -134,8 +134,8 @@ spec:
                             x-kubernetes-preserve-unknown-fields: true
                             properties:
                               kind: {description: '`HTTPRoute`, `GRPCRoute`, `TLSRoute` or `TCPRoute`.', type: string, x-kubernetes-preserve-unknown-fields: true}
-                              group: {description: The API group of the kind. Keep the default., type: string, x-kubernetes-preserve-unknown-fields: true,
-                                default: gateway.networking.k8s.io}
+                              group: {description: 'The API group of the kind, which you need not set. The default is `gateway.networking.k8s.io`.',
+                                type: string, x-kubernetes-preserve-unknown-fields: true, default: gateway.networking.k8s.io}
                             required: [kind]
                           x-kubernetes-preserve-unknown-fields: true
                       default:
@@ -155,8 +155,8 @@ spec:
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
                     type: {description: '`IPAddress` requests an IP address for the Service that meshd creates in Kubernetes.
-                        `Hostname` selects the gateways behind an existing Service.', type: string, x-kubernetes-preserve-unknown-fields: true,
-                      default: IPAddress}
+                        `Hostname` selects the gateways behind an existing Service. The default is `IPAddress`.', type: string,
+                      x-kubernetes-preserve-unknown-fields: true, default: IPAddress}
                     value: {description: 'The IP address, or the host of the Service, such as `meshd-gateway.meshd-system.svc.cluster.local`.',
                       type: string, x-kubernetes-preserve-unknown-fields: true}
                     routability: {description: Not supported. meshd rejects a resource that sets it., type: string, x-kubernetes-preserve-unknown-fields: true}
@@ -198,7 +198,7 @@ spec:
                     properties:
                       from:
                         description: '`Same` accepts ListenerSets from the Gateway''s namespace, `All` from any, `Selector`
-                          from those that `selector` matches, and `None` from none.'
+                          from those that `selector` matches, and `None` from none. The default is `None`.'
                         type: string
                         enum: [All, Selector, Same, None]
                         x-kubernetes-preserve-unknown-fields: true
@@ -250,8 +250,8 @@ spec:
                           name: {description: The Secret's name., type: string, x-kubernetes-preserve-unknown-fields: true}
                           group: {description: 'The API group, which is empty for a Secret.', type: string, x-kubernetes-preserve-unknown-fields: true,
                             default: ''}
-                          kind: {description: 'The kind, which must be `Secret`.', type: string, x-kubernetes-preserve-unknown-fields: true,
-                            default: Secret}
+                          kind: {description: 'The kind, which must be `Secret`. The default is `Secret`.', type: string,
+                            x-kubernetes-preserve-unknown-fields: true, default: Secret}
                           namespace: {description: 'The Secret''s namespace, by default that of this resource. Any other namespace
                               needs a ReferenceGrant.', type: string, x-kubernetes-preserve-unknown-fields: true}
                         required: [name]
@@ -288,7 +288,7 @@ spec:
                                 x-kubernetes-preserve-unknown-fields: true
                               mode:
                                 description: '`AllowValidOnly` rejects clients without a valid certificate. `AllowInsecureFallback`
-                                  accepts all clients, so the backends must verify them.'
+                                  accepts all clients, so the backends must verify them. The default is `AllowValidOnly`.'
                                 type: string
                                 enum: [AllowValidOnly, AllowInsecureFallback]
                                 x-kubernetes-preserve-unknown-fields: true
@@ -332,7 +332,7 @@ spec:
                                       x-kubernetes-preserve-unknown-fields: true
                                     mode:
                                       description: '`AllowValidOnly` rejects clients without a valid certificate. `AllowInsecureFallback`
-                                        accepts all clients, so the backends must verify them.'
+                                        accepts all clients, so the backends must verify them. The default is `AllowValidOnly`.'
                                       type: string
                                       enum: [AllowValidOnly, AllowInsecureFallback]
                                       x-kubernetes-preserve-unknown-fields: true
@@ -342,7 +342,8 @@ spec:
                         x-kubernetes-preserve-unknown-fields: true
                     required: [default]
               defaultScope:
-                description: 'With `All`, routes with `useDefaultGateways: All` attach to this Gateway without naming it.'
+                description: 'With `All`, routes with `useDefaultGateways: All` attach to this Gateway without naming it.
+                  The default is `None`.'
                 type: string
                 enum: [All, None]
                 x-kubernetes-preserve-unknown-fields: true

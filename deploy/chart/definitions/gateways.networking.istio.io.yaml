@@ -66,7 +66,7 @@ spec:
                           description: '`SIMPLE` terminates TLS, `MUTUAL` also requires a client certificate, `OPTIONAL_MUTUAL`
                             verifies one if it is sent, and `ISTIO_MUTUAL` accepts only the mesh''s proxies. `PASSTHROUGH`
                             forwards encrypted connections by a VirtualService''s `tls` rules, and `AUTO_PASSTHROUGH` forwards
-                            those of sidecars in other networks.'
+                            those of sidecars in other networks. The default is `PASSTHROUGH`.'
                           type: string
                           enum: [PASSTHROUGH, SIMPLE, MUTUAL, AUTO_PASSTHROUGH, ISTIO_MUTUAL, OPTIONAL_MUTUAL]
                           x-kubernetes-preserve-unknown-fields: true
@@ -129,12 +129,13 @@ spec:
                           nullable: true
                         minProtocolVersion:
                           description: The oldest TLS version to accept; versions below 1.2 need `--envoy`. `TLS_AUTO` means
-                            1.2, unless MeshConfig's `tlsDefaults` (`meshMTLS` for `ISTIO_MUTUAL`) sets another.
+                            1.2, unless MeshConfig's `tlsDefaults` (`meshMTLS` for `ISTIO_MUTUAL`) sets another. The default
+                            is `TLS_AUTO`.
                           type: string
                           enum: [TLS_AUTO, TLSV1_0, TLSV1_1, TLSV1_2, TLSV1_3]
                           x-kubernetes-preserve-unknown-fields: true
                         maxProtocolVersion:
-                          description: The newest TLS version to accept. `TLS_AUTO` means 1.3.
+                          description: The newest TLS version to accept. `TLS_AUTO` means 1.3. The default is `TLS_AUTO`.
                           type: string
                           enum: [TLS_AUTO, TLSV1_0, TLSV1_1, TLSV1_2, TLSV1_3]
                           x-kubernetes-preserve-unknown-fields: true
@@ -162,7 +163,7 @@ spec:
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
                       nullable: true
-                    defaultEndpoint: {description: No effect. meshd accepts it and ignores it., type: string, x-kubernetes-preserve-unknown-fields: true,
+                    defaultEndpoint: {description: 'No effect: Istio never implemented it.', type: string, x-kubernetes-preserve-unknown-fields: true,
                       nullable: true}
                     name: {description: 'A name for your own reference, which must be unique in this Gateway.', type: string,
                       x-kubernetes-preserve-unknown-fields: true, nullable: true}

@@ -37,9 +37,10 @@ spec:
                   properties:
                     name: {description: The parent's name., type: string, x-kubernetes-preserve-unknown-fields: true}
                     group: {description: 'The parent''s API group. Write `""` for a Service, and `networking.istio.io` for
-                        a ServiceEntry.', type: string, x-kubernetes-preserve-unknown-fields: true, default: gateway.networking.k8s.io}
-                    kind: {description: '`Gateway`, `ListenerSet`, `Service` or `ServiceEntry`.', type: string, x-kubernetes-preserve-unknown-fields: true,
-                      default: Gateway}
+                        a ServiceEntry. The default is `gateway.networking.k8s.io`.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                      default: gateway.networking.k8s.io}
+                    kind: {description: '`Gateway`, `ListenerSet`, `Service` or `ServiceEntry`. The default is `Gateway`.',
+                      type: string, x-kubernetes-preserve-unknown-fields: true, default: Gateway}
                     namespace: {description: 'The parent''s namespace, by default that of the route. A route for another namespace''s
                         service applies only to the callers in the route''s namespace.', type: string, x-kubernetes-preserve-unknown-fields: true}
                     sectionName: {description: 'The name of one listener of the Gateway; without it, the route attaches to
@@ -77,7 +78,8 @@ spec:
                             x-kubernetes-preserve-unknown-fields: true
                             properties:
                               type:
-                                description: With `RegularExpression`, `service` and `method` are RE2 expressions.
+                                description: With `RegularExpression`, `service` and `method` are RE2 expressions. The default
+                                  is `Exact`.
                                 type: string
                                 enum: [Exact, RegularExpression]
                                 x-kubernetes-preserve-unknown-fields: true
@@ -98,7 +100,7 @@ spec:
                                 value: {description: The value that the header must have., type: string, x-kubernetes-preserve-unknown-fields: true}
                                 type:
                                   description: With `RegularExpression`, `value` is an RE2 expression that must match the
-                                    whole header.
+                                    whole header. The default is `Exact`.
                                   type: string
                                   enum: [Exact, RegularExpression]
                                   x-kubernetes-preserve-unknown-fields: true
@@ -201,8 +203,8 @@ spec:
                                     type: string, x-kubernetes-preserve-unknown-fields: true}
                                   group: {description: 'Empty for a Service, and `networking.istio.io` for a `Hostname`.',
                                     type: string, x-kubernetes-preserve-unknown-fields: true, default: ''}
-                                  kind: {description: '`Service`, or `Hostname` for a host of a ServiceEntry.', type: string,
-                                    x-kubernetes-preserve-unknown-fields: true, default: Service}
+                                  kind: {description: '`Service`, or `Hostname` for a host of a ServiceEntry. The default
+                                      is `Service`.', type: string, x-kubernetes-preserve-unknown-fields: true, default: Service}
                                   namespace: {description: 'The Service''s namespace, by default that of the route. A gateway''s
                                       route needs a ReferenceGrant in any other namespace.', type: string, x-kubernetes-preserve-unknown-fields: true}
                                   port: {description: 'The service''s port, which you must set.', type: integer, x-kubernetes-preserve-unknown-fields: true,
@@ -217,8 +219,9 @@ spec:
                                 properties:
                                   numerator: {description: How many requests out of `denominator` are selected., type: integer,
                                     x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 2147483647}
-                                  denominator: {description: The total to which `numerator` refers., type: integer, x-kubernetes-preserve-unknown-fields: true,
-                                    minimum: -2147483648, maximum: 2147483647, default: 100}
+                                  denominator: {description: The total to which `numerator` refers. The default is `100`.,
+                                    type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648, maximum: 2147483647,
+                                    default: 100}
                                 required: [numerator]
                             required: [backendRef]
                           extensionRef:
@@ -244,15 +247,15 @@ spec:
                             type: string, x-kubernetes-preserve-unknown-fields: true}
                           group: {description: 'Empty for a Service, and `networking.istio.io` for a `Hostname`.', type: string,
                             x-kubernetes-preserve-unknown-fields: true, default: ''}
-                          kind: {description: '`Service`, or `Hostname` for a host of a ServiceEntry.', type: string, x-kubernetes-preserve-unknown-fields: true,
-                            default: Service}
+                          kind: {description: '`Service`, or `Hostname` for a host of a ServiceEntry. The default is `Service`.',
+                            type: string, x-kubernetes-preserve-unknown-fields: true, default: Service}
                           namespace: {description: 'The Service''s namespace, by default that of the route. A gateway''s route
                               needs a ReferenceGrant in any other namespace.', type: string, x-kubernetes-preserve-unknown-fields: true}
                           port: {description: 'The service''s port, which you must set.', type: integer, x-kubernetes-preserve-unknown-fields: true,
                             minimum: -2147483648, maximum: 2147483647}
                           weight: {description: 'This destination''s share of the traffic, relative to the sum of all weights.
-                              With 0, it gets none.', type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0,
-                            maximum: 1000000, default: 1}
+                              With 0, it gets none. The default is `1`.', type: integer, x-kubernetes-preserve-unknown-fields: true,
+                            minimum: 0, maximum: 1000000, default: 1}
                           filters:
                             description: Filters only for the calls that go to this destination. If the rule has several destinations,
                               they can only change headers.
@@ -349,8 +352,8 @@ spec:
                                             as `api.example.com`.', type: string, x-kubernetes-preserve-unknown-fields: true}
                                         group: {description: 'Empty for a Service, and `networking.istio.io` for a `Hostname`.',
                                           type: string, x-kubernetes-preserve-unknown-fields: true, default: ''}
-                                        kind: {description: '`Service`, or `Hostname` for a host of a ServiceEntry.', type: string,
-                                          x-kubernetes-preserve-unknown-fields: true, default: Service}
+                                        kind: {description: '`Service`, or `Hostname` for a host of a ServiceEntry. The default
+                                            is `Service`.', type: string, x-kubernetes-preserve-unknown-fields: true, default: Service}
                                         namespace: {description: 'The Service''s namespace, by default that of the route.
                                             A gateway''s route needs a ReferenceGrant in any other namespace.', type: string,
                                           x-kubernetes-preserve-unknown-fields: true}
@@ -367,9 +370,9 @@ spec:
                                       properties:
                                         numerator: {description: How many requests out of `denominator` are selected., type: integer,
                                           x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 2147483647}
-                                        denominator: {description: The total to which `numerator` refers., type: integer,
-                                          x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648, maximum: 2147483647,
-                                          default: 100}
+                                        denominator: {description: The total to which `numerator` refers. The default is `100`.,
+                                          type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
+                                          maximum: 2147483647, default: 100}
                                       required: [numerator]
                                   required: [backendRef]
                                 extensionRef:
@@ -391,7 +394,8 @@ spec:
                       type: object, x-kubernetes-preserve-unknown-fields: true}
                 x-kubernetes-preserve-unknown-fields: true
               useDefaultGateways:
-                description: 'With `All`, the route also attaches to each Gateway with `defaultScope: All` that accepts it.'
+                description: 'With `All`, the route also attaches to each Gateway with `defaultScope: All` that accepts it.
+                  The default is `None`.'
                 type: string
                 enum: [All, None]
                 x-kubernetes-preserve-unknown-fields: true

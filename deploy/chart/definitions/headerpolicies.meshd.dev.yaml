@@ -297,8 +297,8 @@ spec:
                           items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                           x-kubernetes-preserve-unknown-fields: true
                           nullable: true
-                        minLength: {description: Responses with fewer bytes are not compressed., type: integer, x-kubernetes-preserve-unknown-fields: true,
-                          minimum: 0, maximum: 4294967295, nullable: true}
+                        minLength: {description: Responses with fewer bytes are not compressed. The default is `512`., type: integer,
+                          x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295, nullable: true}
                       nullable: true
                     errorPage:
                       description: A page that browsers get for the errors of the mesh's proxies. Errors of applications do
@@ -308,7 +308,7 @@ spec:
                       properties:
                         html: {description: 'The page, of at most 32 KiB, which is sent unchanged.', type: string, x-kubernetes-preserve-unknown-fields: true}
                         statuses:
-                          description: The status codes for which it is sent.
+                          description: The status codes for which it is sent. The default is `[502, 503, 504]`.
                           type: array
                           items: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295}
                           x-kubernetes-preserve-unknown-fields: true

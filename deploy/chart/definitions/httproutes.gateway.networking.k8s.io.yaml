@@ -37,9 +37,10 @@ spec:
                   properties:
                     name: {description: The parent's name., type: string, x-kubernetes-preserve-unknown-fields: true}
                     group: {description: 'The parent''s API group. Write `""` for a Service, and `networking.istio.io` for
-                        a ServiceEntry.', type: string, x-kubernetes-preserve-unknown-fields: true, default: gateway.networking.k8s.io}
-                    kind: {description: '`Gateway`, `ListenerSet`, `Service` or `ServiceEntry`.', type: string, x-kubernetes-preserve-unknown-fields: true,
-                      default: Gateway}
+                        a ServiceEntry. The default is `gateway.networking.k8s.io`.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                      default: gateway.networking.k8s.io}
+                    kind: {description: '`Gateway`, `ListenerSet`, `Service` or `ServiceEntry`. The default is `Gateway`.',
+                      type: string, x-kubernetes-preserve-unknown-fields: true, default: Gateway}
                     namespace: {description: 'The parent''s namespace, by default that of the route. A route for another namespace''s
                         service applies only to the callers in the route''s namespace.', type: string, x-kubernetes-preserve-unknown-fields: true}
                     sectionName: {description: 'The name of one listener of the Gateway; without it, the route attaches to
@@ -80,13 +81,13 @@ spec:
                             properties:
                               type:
                                 description: How to compare the path. `PathPrefix` compares whole segments, so `/api` matches
-                                  `/api/users` but not `/apis`.
+                                  `/api/users` but not `/apis`. The default is `PathPrefix`.
                                 type: string
                                 enum: [Exact, PathPrefix, RegularExpression]
                                 x-kubernetes-preserve-unknown-fields: true
                                 default: PathPrefix
-                              value: {description: 'The path, the prefix, or an RE2 expression that must match the whole path.',
-                                type: string, x-kubernetes-preserve-unknown-fields: true, default: /}
+                              value: {description: 'The path, the prefix, or an RE2 expression that must match the whole path.
+                                  The default is `/`.', type: string, x-kubernetes-preserve-unknown-fields: true, default: /}
                             default: &id001 {type: PathPrefix, value: /}
                           headers:
                             description: Conditions on headers, which must all match.
@@ -100,7 +101,7 @@ spec:
                                 value: {description: The value that the header must have., type: string, x-kubernetes-preserve-unknown-fields: true}
                                 type:
                                   description: With `RegularExpression`, `value` is an RE2 expression that must match the
-                                    whole header.
+                                    whole header. The default is `Exact`.
                                   type: string
                                   enum: [Exact, RegularExpression]
                                   x-kubernetes-preserve-unknown-fields: true
@@ -119,7 +120,7 @@ spec:
                                 value: {description: The value that the parameter must have., type: string, x-kubernetes-preserve-unknown-fields: true}
                                 type:
                                   description: With `RegularExpression`, `value` is an RE2 expression that must match the
-                                    parameter's whole value.
+                                    parameter's whole value. The default is `Exact`.
                                   type: string
                                   enum: [Exact, RegularExpression]
                                   x-kubernetes-preserve-unknown-fields: true
@@ -231,8 +232,8 @@ spec:
                                     type: string, x-kubernetes-preserve-unknown-fields: true}
                                   group: {description: 'Empty for a Service, and `networking.istio.io` for a `Hostname`.',
                                     type: string, x-kubernetes-preserve-unknown-fields: true, default: ''}
-                                  kind: {description: '`Service`, or `Hostname` for a host of a ServiceEntry.', type: string,
-                                    x-kubernetes-preserve-unknown-fields: true, default: Service}
+                                  kind: {description: '`Service`, or `Hostname` for a host of a ServiceEntry. The default
+                                      is `Service`.', type: string, x-kubernetes-preserve-unknown-fields: true, default: Service}
                                   namespace: {description: 'The Service''s namespace, by default that of the route. A gateway''s
                                       route needs a ReferenceGrant in any other namespace.', type: string, x-kubernetes-preserve-unknown-fields: true}
                                   port: {description: 'The service''s port, which you must set.', type: integer, x-kubernetes-preserve-unknown-fields: true,
@@ -247,8 +248,9 @@ spec:
                                 properties:
                                   numerator: {description: How many requests out of `denominator` are selected., type: integer,
                                     x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 2147483647}
-                                  denominator: {description: The total to which `numerator` refers., type: integer, x-kubernetes-preserve-unknown-fields: true,
-                                    minimum: -2147483648, maximum: 2147483647, default: 100}
+                                  denominator: {description: The total to which `numerator` refers. The default is `100`.,
+                                    type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648, maximum: 2147483647,
+                                    default: 100}
                                 required: [numerator]
                             required: [backendRef]
                           requestRedirect:
@@ -279,8 +281,8 @@ spec:
                               port: {description: 'Replaces the port. The default is 80 or 443 if you set `scheme`, and otherwise
                                   the port that the client called.', type: integer, x-kubernetes-preserve-unknown-fields: true,
                                 minimum: -2147483648, maximum: 2147483647}
-                              statusCode: {description: 'The status: 301, 302, 303, 307 or 308.', type: integer, x-kubernetes-preserve-unknown-fields: true,
-                                minimum: 301, maximum: 308, default: 302}
+                              statusCode: {description: 'The status: 301, 302, 303, 307 or 308. The default is `302`.', type: integer,
+                                x-kubernetes-preserve-unknown-fields: true, minimum: 301, maximum: 308, default: 302}
                           urlRewrite:
                             description: Changes the path or the host of a request before the proxy forwards it.
                             type: object
@@ -334,9 +336,9 @@ spec:
                                 type: array
                                 items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                 x-kubernetes-preserve-unknown-fields: true
-                              maxAge: {description: The seconds for which a browser may cache the response to a preflight.,
-                                type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648, maximum: 2147483647,
-                                default: 5}
+                              maxAge: {description: The seconds for which a browser may cache the response to a preflight.
+                                  The default is `5`., type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
+                                maximum: 2147483647, default: 5}
                           extensionRef:
                             description: Names another product's filter, which meshd cannot run, so the rule's requests get
                               500.
@@ -368,8 +370,8 @@ spec:
                                     type: string, x-kubernetes-preserve-unknown-fields: true}
                                   group: {description: 'Empty for a Service, and `networking.istio.io` for a `Hostname`.',
                                     type: string, x-kubernetes-preserve-unknown-fields: true, default: ''}
-                                  kind: {description: '`Service`, or `Hostname` for a host of a ServiceEntry.', type: string,
-                                    x-kubernetes-preserve-unknown-fields: true, default: Service}
+                                  kind: {description: '`Service`, or `Hostname` for a host of a ServiceEntry. The default
+                                      is `Service`.', type: string, x-kubernetes-preserve-unknown-fields: true, default: Service}
                                   namespace: {description: 'The Service''s namespace, by default that of the route. A gateway''s
                                       route needs a ReferenceGrant in any other namespace.', type: string, x-kubernetes-preserve-unknown-fields: true}
                                   port: {description: 'The service''s port, which you must set.', type: integer, x-kubernetes-preserve-unknown-fields: true,
@@ -426,15 +428,15 @@ spec:
                             type: string, x-kubernetes-preserve-unknown-fields: true}
                           group: {description: 'Empty for a Service, and `networking.istio.io` for a `Hostname`.', type: string,
                             x-kubernetes-preserve-unknown-fields: true, default: ''}
-                          kind: {description: '`Service`, or `Hostname` for a host of a ServiceEntry.', type: string, x-kubernetes-preserve-unknown-fields: true,
-                            default: Service}
+                          kind: {description: '`Service`, or `Hostname` for a host of a ServiceEntry. The default is `Service`.',
+                            type: string, x-kubernetes-preserve-unknown-fields: true, default: Service}
                           namespace: {description: 'The Service''s namespace, by default that of the route. A gateway''s route
                               needs a ReferenceGrant in any other namespace.', type: string, x-kubernetes-preserve-unknown-fields: true}
                           port: {description: 'The service''s port, which you must set.', type: integer, x-kubernetes-preserve-unknown-fields: true,
                             minimum: -2147483648, maximum: 2147483647}
                           weight: {description: 'This destination''s share of the traffic, relative to the sum of all weights.
-                              With 0, it gets none.', type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0,
-                            maximum: 1000000, default: 1}
+                              With 0, it gets none. The default is `1`.', type: integer, x-kubernetes-preserve-unknown-fields: true,
+                            minimum: 0, maximum: 1000000, default: 1}
                           filters:
                             description: Filters only for the requests that go to this destination. If the rule has several
                               destinations, they can only change headers.
@@ -532,8 +534,8 @@ spec:
                                             as `api.example.com`.', type: string, x-kubernetes-preserve-unknown-fields: true}
                                         group: {description: 'Empty for a Service, and `networking.istio.io` for a `Hostname`.',
                                           type: string, x-kubernetes-preserve-unknown-fields: true, default: ''}
-                                        kind: {description: '`Service`, or `Hostname` for a host of a ServiceEntry.', type: string,
-                                          x-kubernetes-preserve-unknown-fields: true, default: Service}
+                                        kind: {description: '`Service`, or `Hostname` for a host of a ServiceEntry. The default
+                                            is `Service`.', type: string, x-kubernetes-preserve-unknown-fields: true, default: Service}
                                         namespace: {description: 'The Service''s namespace, by default that of the route.
                                             A gateway''s route needs a ReferenceGrant in any other namespace.', type: string,
                                           x-kubernetes-preserve-unknown-fields: true}
@@ -550,9 +552,9 @@ spec:
                                       properties:
                                         numerator: {description: How many requests out of `denominator` are selected., type: integer,
                                           x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 2147483647}
-                                        denominator: {description: The total to which `numerator` refers., type: integer,
-                                          x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648, maximum: 2147483647,
-                                          default: 100}
+                                        denominator: {description: The total to which `numerator` refers. The default is `100`.,
+                                          type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
+                                          maximum: 2147483647, default: 100}
                                       required: [numerator]
                                   required: [backendRef]
                                 requestRedirect:
@@ -584,8 +586,9 @@ spec:
                                     port: {description: 'Replaces the port. The default is 80 or 443 if you set `scheme`,
                                         and otherwise the port that the client called.', type: integer, x-kubernetes-preserve-unknown-fields: true,
                                       minimum: -2147483648, maximum: 2147483647}
-                                    statusCode: {description: 'The status: 301, 302, 303, 307 or 308.', type: integer, x-kubernetes-preserve-unknown-fields: true,
-                                      minimum: 301, maximum: 308, default: 302}
+                                    statusCode: {description: 'The status: 301, 302, 303, 307 or 308. The default is `302`.',
+                                      type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 301, maximum: 308,
+                                      default: 302}
                                 urlRewrite:
                                   description: Changes the path or the host of a request before the proxy forwards it.
                                   type: object
@@ -640,9 +643,9 @@ spec:
                                       type: array
                                       items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                                       x-kubernetes-preserve-unknown-fields: true
-                                    maxAge: {description: The seconds for which a browser may cache the response to a preflight.,
-                                      type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648, maximum: 2147483647,
-                                      default: 5}
+                                    maxAge: {description: The seconds for which a browser may cache the response to a preflight.
+                                        The default is `5`., type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648,
+                                      maximum: 2147483647, default: 5}
                                 extensionRef:
                                   description: Names another product's filter, which meshd cannot run, so the rule's requests
                                     get 500.
@@ -675,8 +678,8 @@ spec:
                                             as `api.example.com`.', type: string, x-kubernetes-preserve-unknown-fields: true}
                                         group: {description: 'Empty for a Service, and `networking.istio.io` for a `Hostname`.',
                                           type: string, x-kubernetes-preserve-unknown-fields: true, default: ''}
-                                        kind: {description: '`Service`, or `Hostname` for a host of a ServiceEntry.', type: string,
-                                          x-kubernetes-preserve-unknown-fields: true, default: Service}
+                                        kind: {description: '`Service`, or `Hostname` for a host of a ServiceEntry. The default
+                                            is `Service`.', type: string, x-kubernetes-preserve-unknown-fields: true, default: Service}
                                         namespace: {description: 'The Service''s namespace, by default that of the route.
                                             A gateway''s route needs a ReferenceGrant in any other namespace.', type: string,
                                           x-kubernetes-preserve-unknown-fields: true}
@@ -749,8 +752,8 @@ spec:
                           type: array
                           items: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: -2147483648, maximum: 2147483647}
                           x-kubernetes-preserve-unknown-fields: true
-                        attempts: {description: The maximum number of retries after the first attempt., type: integer, x-kubernetes-preserve-unknown-fields: true,
-                          minimum: 0, maximum: 2147483647, default: 1}
+                        attempts: {description: The maximum number of retries after the first attempt. The default is `1`.,
+                          type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 2147483647, default: 1}
                         backoff: {description: 'The minimum pause before a retry, such as `100ms`. Without it, the first pause
                             is random, and at most 25 ms. A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
                             .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true}
@@ -761,7 +764,8 @@ spec:
                 - matches:
                   - *id002
               useDefaultGateways:
-                description: 'With `All`, the route also attaches to each Gateway with `defaultScope: All` that accepts it.'
+                description: 'With `All`, the route also attaches to each Gateway with `defaultScope: All` that accepts it.
+                  The default is `None`.'
                 type: string
                 enum: [All, None]
                 x-kubernetes-preserve-unknown-fields: true

@@ -35,10 +35,10 @@ spec:
                 x-kubernetes-preserve-unknown-fields: true
                 properties:
                   name: {description: The Gateway's name., type: string, x-kubernetes-preserve-unknown-fields: true}
-                  group: {description: The Gateway's API group. Keep the default., type: string, x-kubernetes-preserve-unknown-fields: true,
-                    default: gateway.networking.k8s.io}
-                  kind: {description: 'The parent''s kind, which must be `Gateway`.', type: string, x-kubernetes-preserve-unknown-fields: true,
-                    default: Gateway}
+                  group: {description: 'The Gateway''s API group, which you need not set. The default is `gateway.networking.k8s.io`.',
+                    type: string, x-kubernetes-preserve-unknown-fields: true, default: gateway.networking.k8s.io}
+                  kind: {description: 'The parent''s kind, which must be `Gateway`. The default is `Gateway`.', type: string,
+                    x-kubernetes-preserve-unknown-fields: true, default: Gateway}
                   namespace: {description: The Gateway's namespace. The default is that of the ListenerSet., type: string,
                     x-kubernetes-preserve-unknown-fields: true}
                 required: [name]
@@ -63,7 +63,7 @@ spec:
                       properties:
                         mode:
                           description: With `Terminate`, the gateway decrypts the traffic. With `Passthrough`, a `TLS` listener
-                            forwards it encrypted.
+                            forwards it encrypted. The default is `Terminate`.
                           type: string
                           enum: [Terminate, Passthrough]
                           x-kubernetes-preserve-unknown-fields: true
@@ -79,8 +79,8 @@ spec:
                               name: {description: The Secret's name., type: string, x-kubernetes-preserve-unknown-fields: true}
                               group: {description: 'The API group, which is empty for a Secret.', type: string, x-kubernetes-preserve-unknown-fields: true,
                                 default: ''}
-                              kind: {description: 'The kind, which must be `Secret`.', type: string, x-kubernetes-preserve-unknown-fields: true,
-                                default: Secret}
+                              kind: {description: 'The kind, which must be `Secret`. The default is `Secret`.', type: string,
+                                x-kubernetes-preserve-unknown-fields: true, default: Secret}
                               namespace: {description: 'The Secret''s namespace, by default that of this resource. Any other
                                   namespace needs a ReferenceGrant.', type: string, x-kubernetes-preserve-unknown-fields: true}
                             required: [name]
@@ -103,7 +103,7 @@ spec:
                           properties:
                             from:
                               description: '`Same` accepts routes from the listener''s namespace, `All` from any, and `Selector`
-                                from those that `selector` matches.'
+                                from those that `selector` matches. The default is `Same`.'
                               type: string
                               enum: [All, Selector, Same]
                               x-kubernetes-preserve-unknown-fields: true
@@ -144,8 +144,8 @@ spec:
                             x-kubernetes-preserve-unknown-fields: true
                             properties:
                               kind: {description: '`HTTPRoute`, `GRPCRoute`, `TLSRoute` or `TCPRoute`.', type: string, x-kubernetes-preserve-unknown-fields: true}
-                              group: {description: The API group of the kind. Keep the default., type: string, x-kubernetes-preserve-unknown-fields: true,
-                                default: gateway.networking.k8s.io}
+                              group: {description: 'The API group of the kind, which you need not set. The default is `gateway.networking.k8s.io`.',
+                                type: string, x-kubernetes-preserve-unknown-fields: true, default: gateway.networking.k8s.io}
                             required: [kind]
                           x-kubernetes-preserve-unknown-fields: true
                       default:

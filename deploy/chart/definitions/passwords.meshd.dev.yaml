@@ -37,8 +37,8 @@ spec:
                 nullable: true}
               file: {description: 'A file with such entries, in the directory that the proxies got with `--lists`. Its name
                   ends in `htpasswd`.', type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-              realm: {description: The name under which browsers keep the password., type: string, x-kubernetes-preserve-unknown-fields: true,
-                nullable: true}
+              realm: {description: The name under which browsers keep the password. The default is `restricted`., type: string,
+                x-kubernetes-preserve-unknown-fields: true, nullable: true}
               forwardHeader: {description: Whether the application gets the credentials. Otherwise they are removed at every
                   path of the same hosts., type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
               from:

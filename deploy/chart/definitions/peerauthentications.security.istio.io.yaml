@@ -47,7 +47,7 @@ spec:
                   mode:
                     description: '`STRICT` accepts only mutual TLS, `PERMISSIVE` also plaintext, and `DISABLE` only plaintext.
                       `UNSET` inherits the mode of the workload, namespace or mesh; the default is `PERMISSIVE`, but with
-                      `--upstream` only for the sidecar''s own machine.'
+                      `--upstream` only for the sidecar''s own machine. The default is `UNSET`.'
                     type: string
                     enum: [UNSET, DISABLE, PERMISSIVE, STRICT]
                     x-kubernetes-preserve-unknown-fields: true
@@ -64,7 +64,7 @@ spec:
                     mode:
                       description: '`STRICT` accepts only mutual TLS, `PERMISSIVE` also plaintext, and `DISABLE` only plaintext.
                         `UNSET` inherits the mode of the workload, namespace or mesh; the default is `PERMISSIVE`, but with
-                        `--upstream` only for the sidecar''s own machine.'
+                        `--upstream` only for the sidecar''s own machine. The default is `UNSET`.'
                       type: string
                       enum: [UNSET, DISABLE, PERMISSIVE, STRICT]
                       x-kubernetes-preserve-unknown-fields: true

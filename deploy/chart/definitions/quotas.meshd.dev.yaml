@@ -73,8 +73,8 @@ spec:
                 nullable: true
               timeZone: {description: 'The zone in which a period begins at midnight, such as `Europe/Paris`: UTC by default.',
                 type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
-              cost: {description: What one request uses., type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0,
-                maximum: 4294967295, nullable: true}
+              cost: {description: What one request uses. The default is `1`., type: integer, x-kubernetes-preserve-unknown-fields: true,
+                minimum: 0, maximum: 4294967295, nullable: true}
               costHeader: {description: A response header in which the application states the cost instead., type: string,
                 x-kubernetes-preserve-unknown-fields: true, nullable: true}
               failureModeDeny: {description: 'Whether requests get 503 once a proxy has used its reserve and the control plane

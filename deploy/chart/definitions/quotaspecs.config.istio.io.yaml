@@ -66,7 +66,7 @@ spec:
                         x-kubernetes-preserve-unknown-fields: true
                         properties:
                           quota: {description: The name of the `quota` instance., type: string, x-kubernetes-preserve-unknown-fields: true}
-                          charge: {description: The amount that each request uses., type: integer, x-kubernetes-preserve-unknown-fields: true,
+                          charge: {description: The amount that each request uses. The default is `1`., type: integer, x-kubernetes-preserve-unknown-fields: true,
                             nullable: true}
                         required: [quota]
                       x-kubernetes-preserve-unknown-fields: true

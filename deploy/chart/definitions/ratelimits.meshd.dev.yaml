@@ -504,9 +504,9 @@ spec:
                       required: [entries]
                     x-kubernetes-preserve-unknown-fields: true
                     nullable: true
-                  timeout: {description: 'How long the proxy waits for the service. A duration, such as 2s, 100ms or 1h30m.',
-                    type: string, pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
-                    nullable: true}
+                  timeout: {description: 'How long the proxy waits for the service. The default is `20ms`. A duration, such
+                      as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5\
+                      s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true, nullable: true}
                   failureModeDeny: {description: Whether a request gets 500 if the service fails. Otherwise it is forwarded.,
                     type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                 required: [host, port, domain]

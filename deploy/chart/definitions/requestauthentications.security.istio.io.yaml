@@ -143,7 +143,7 @@ spec:
                       nullable: true
                     presence:
                       description: With `REQUIRED`, a request without a token of this issuer gets 401, unless it is a CORS
-                        preflight.
+                        preflight. The default is `OPTIONAL`.
                       type: string
                       enum: [OPTIONAL, REQUIRED]
                       x-kubernetes-preserve-unknown-fields: true

@@ -33,23 +33,23 @@ spec:
                   when you create the Rollout., type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
               steps:
                 description: The percentages of requests that the new version gets. The first step warms it up, so its latency
-                  counts only afterwards.
+                  counts only afterwards. The default is `[10, 25, 50]`.
                 type: array
                 items: {type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295}
                 x-kubernetes-preserve-unknown-fields: true
                 nullable: true
-              stepDuration: {description: 'The shortest time of a step. A duration, such as 2s, 100ms or 1h30m.', type: string,
-                pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
-                nullable: true}
+              stepDuration: {description: 'The shortest time of a step. The default is `60s`. A duration, such as 2s, 100ms
+                  or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$",
+                x-kubernetes-preserve-unknown-fields: true, nullable: true}
               maxErrorIncrease: {description: The new version is rolled back if its error rate is higher by more than these
-                  percentage points., type: number, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                  percentage points. The default is `1.0`., type: number, x-kubernetes-preserve-unknown-fields: true, nullable: true}
               maxLatencyFactor: {description: 'The new version is rolled back if its p50, p90 or p99 latency is more than
-                  this many times as high, and more than 5 ms higher.', type: number, x-kubernetes-preserve-unknown-fields: true,
+                  this many times as high, and more than 5 ms higher. The default is `2.0`.', type: number, x-kubernetes-preserve-unknown-fields: true,
                 nullable: true}
               manualStart: {description: 'Whether a new version gets no requests until `meshd rollout start`, so that testers
                   can try it first.', type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
               versionCookie: {description: 'Whether gateways keep each browser with the version of its page during a release,
-                  by a cookie.', type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                  by a cookie. The default is `true`.', type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
           status: {type: object, x-kubernetes-preserve-unknown-fields: true}
     subresources:
       status: {}

@@ -65,7 +65,7 @@ spec:
                       nullable: true
                     operation:
                       description: '`REPLACE` sets the header to `values`, `APPEND` adds them to its existing values, and
-                        `REMOVE` deletes it.'
+                        `REMOVE` deletes it. The default is `REPLACE`.'
                       type: string
                       enum: [REPLACE, REMOVE, APPEND]
                       x-kubernetes-preserve-unknown-fields: true
@@ -88,7 +88,7 @@ spec:
                       nullable: true
                     operation:
                       description: '`REPLACE` sets the header to `values`, `APPEND` adds them to its existing values, and
-                        `REMOVE` deletes it.'
+                        `REMOVE` deletes it. The default is `REPLACE`.'
                       type: string
                       enum: [REPLACE, REMOVE, APPEND]
                       x-kubernetes-preserve-unknown-fields: true

@@ -61,14 +61,14 @@ spec:
                 nullable: true
               location:
                 description: With `MESH_INTERNAL`, callers use mutual TLS with the endpoints that support it. `MESH_EXTERNAL`
-                  is for servers outside the mesh.
+                  is for servers outside the mesh. The default is `MESH_EXTERNAL`.
                 type: string
                 enum: [MESH_EXTERNAL, MESH_INTERNAL]
                 x-kubernetes-preserve-unknown-fields: true
               resolution:
                 description: 'Where connections go: to the address that the client called (`NONE`), to the endpoints'' IP
                   addresses (`STATIC`), or to the addresses of their names (`DNS`). `DNS_ROUND_ROBIN` treats one name as a
-                  single endpoint, and `DYNAMIC_DNS` resolves each request''s host under a wildcard.'
+                  single endpoint, and `DYNAMIC_DNS` resolves each request''s host under a wildcard. The default is `NONE`.'
                 type: string
                 enum: [NONE, STATIC, DNS, DNS_ROUND_ROBIN, DYNAMIC_DNS]
                 x-kubernetes-preserve-unknown-fields: true

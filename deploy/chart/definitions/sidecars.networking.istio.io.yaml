@@ -65,7 +65,7 @@ spec:
                         address.', type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                     captureMode:
                       description: With `NONE`, the sidecar opens this port itself. Otherwise the traffic arrives at its usual
-                        inbound port.
+                        inbound port. The default is `DEFAULT`.
                       type: string
                       enum: [DEFAULT, IPTABLES, NONE]
                       x-kubernetes-preserve-unknown-fields: true
@@ -84,7 +84,7 @@ spec:
                           description: '`SIMPLE` terminates TLS, `MUTUAL` also requires a client certificate, `OPTIONAL_MUTUAL`
                             verifies one if it is sent, and `ISTIO_MUTUAL` accepts only the mesh''s proxies. `PASSTHROUGH`
                             forwards encrypted connections by a VirtualService''s `tls` rules, and `AUTO_PASSTHROUGH` forwards
-                            those of sidecars in other networks.'
+                            those of sidecars in other networks. The default is `PASSTHROUGH`.'
                           type: string
                           enum: [PASSTHROUGH, SIMPLE, MUTUAL, AUTO_PASSTHROUGH, ISTIO_MUTUAL, OPTIONAL_MUTUAL]
                           x-kubernetes-preserve-unknown-fields: true
@@ -147,12 +147,13 @@ spec:
                           nullable: true
                         minProtocolVersion:
                           description: The oldest TLS version to accept; versions below 1.2 need `--envoy`. `TLS_AUTO` means
-                            1.2, unless MeshConfig's `tlsDefaults` (`meshMTLS` for `ISTIO_MUTUAL`) sets another.
+                            1.2, unless MeshConfig's `tlsDefaults` (`meshMTLS` for `ISTIO_MUTUAL`) sets another. The default
+                            is `TLS_AUTO`.
                           type: string
                           enum: [TLS_AUTO, TLSV1_0, TLSV1_1, TLSV1_2, TLSV1_3]
                           x-kubernetes-preserve-unknown-fields: true
                         maxProtocolVersion:
-                          description: The newest TLS version to accept. `TLS_AUTO` means 1.3.
+                          description: The newest TLS version to accept. `TLS_AUTO` means 1.3. The default is `TLS_AUTO`.
                           type: string
                           enum: [TLS_AUTO, TLSV1_0, TLSV1_1, TLSV1_2, TLSV1_3]
                           x-kubernetes-preserve-unknown-fields: true
@@ -246,7 +247,7 @@ spec:
                               x-kubernetes-preserve-unknown-fields: true, nullable: true}
                             h2UpgradePolicy:
                               description: With `UPGRADE`, the proxy sends HTTP/1.1 requests to the host over HTTP/2. `DEFAULT`
-                                follows MeshConfig's `h2UpgradePolicy`.
+                                follows MeshConfig's `h2UpgradePolicy`. The default is `DEFAULT`.
                               type: string
                               enum: [DEFAULT, DO_NOT_UPGRADE, UPGRADE]
                               x-kubernetes-preserve-unknown-fields: true
@@ -308,7 +309,7 @@ spec:
                       type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                     captureMode:
                       description: With `NONE`, the sidecar opens this port itself, and the application connects to it. Otherwise
-                        the traffic arrives at its usual outbound port.
+                        the traffic arrives at its usual outbound port. The default is `DEFAULT`.
                       type: string
                       enum: [DEFAULT, IPTABLES, NONE]
                       x-kubernetes-preserve-unknown-fields: true
@@ -380,7 +381,7 @@ spec:
                         nullable: true}
                       h2UpgradePolicy:
                         description: With `UPGRADE`, the proxy sends HTTP/1.1 requests to the host over HTTP/2. `DEFAULT`
-                          follows MeshConfig's `h2UpgradePolicy`.
+                          follows MeshConfig's `h2UpgradePolicy`. The default is `DEFAULT`.
                         type: string
                         enum: [DEFAULT, DO_NOT_UPGRADE, UPGRADE]
                         x-kubernetes-preserve-unknown-fields: true
@@ -411,7 +412,7 @@ spec:
                 x-kubernetes-preserve-unknown-fields: true
                 properties:
                   mode:
-                    description: '`REGISTRY_ONLY` blocks these calls, and `ALLOW_ANY` forwards them.'
+                    description: '`REGISTRY_ONLY` blocks these calls, and `ALLOW_ANY` forwards them. The default is `REGISTRY_ONLY`.'
                     type: string
                     enum: [REGISTRY_ONLY, ALLOW_ANY]
                     x-kubernetes-preserve-unknown-fields: true

@@ -83,7 +83,7 @@ spec:
                       x-kubernetes-preserve-unknown-fields: true
                       properties:
                         mode:
-                          description: '`CLIENT` selects outbound requests, and `SERVER` inbound ones.'
+                          description: '`CLIENT` selects outbound requests, and `SERVER` inbound ones. The default is `CLIENT_AND_SERVER`.'
                           type: string
                           enum: [CLIENT_AND_SERVER, CLIENT, SERVER]
                           x-kubernetes-preserve-unknown-fields: true
@@ -198,7 +198,8 @@ spec:
                               customMetric: {description: A standard metric by its name in Prometheus. It cannot create a
                                   metric., type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                               mode:
-                                description: '`CLIENT` selects outbound traffic, and `SERVER` inbound traffic.'
+                                description: '`CLIENT` selects outbound traffic, and `SERVER` inbound traffic. The default
+                                  is `CLIENT_AND_SERVER`.'
                                 type: string
                                 enum: [CLIENT_AND_SERVER, CLIENT, SERVER]
                                 x-kubernetes-preserve-unknown-fields: true
@@ -214,7 +215,8 @@ spec:
                               x-kubernetes-preserve-unknown-fields: true
                               properties:
                                 operation:
-                                  description: '`UPSERT` adds the label or replaces its value, and `REMOVE` drops it.'
+                                  description: '`UPSERT` adds the label or replaces its value, and `REMOVE` drops it. The
+                                    default is `UPSERT`.'
                                   type: string
                                   enum: [UPSERT, REMOVE]
                                   x-kubernetes-preserve-unknown-fields: true
@@ -224,9 +226,10 @@ spec:
                             nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                       nullable: true
-                    reportingInterval: {description: 'No effect. meshd accepts it and ignores it. A duration, such as 2s,
-                        100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\.?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BC\
-                        s|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true, nullable: true}
+                    reportingInterval: {description: 'No effect: meshd''s counters of open connections are always current,
+                        so there is no interval. A duration, such as 2s, 100ms or 1h30m.', type: string, pattern: "^(0|[-+]?(?:([0-9]+\\\
+                        .?[0-9]*|\\.[0-9]+)(ns|us|\xB5s|\u03BCs|ms|s|m|h))+)$", x-kubernetes-preserve-unknown-fields: true,
+                      nullable: true}
                 x-kubernetes-preserve-unknown-fields: true
                 nullable: true
               accessLogging:
@@ -242,7 +245,7 @@ spec:
                       x-kubernetes-preserve-unknown-fields: true
                       properties:
                         mode:
-                          description: '`CLIENT` selects outbound requests, and `SERVER` inbound ones.'
+                          description: '`CLIENT` selects outbound requests, and `SERVER` inbound ones. The default is `CLIENT_AND_SERVER`.'
                           type: string
                           enum: [CLIENT_AND_SERVER, CLIENT, SERVER]
                           x-kubernetes-preserve-unknown-fields: true

@@ -46,15 +46,15 @@ spec:
                             type: string, x-kubernetes-preserve-unknown-fields: true}
                           group: {description: 'Empty for a Service, and `networking.istio.io` for a `Hostname`.', type: string,
                             x-kubernetes-preserve-unknown-fields: true, default: ''}
-                          kind: {description: '`Service`, or `Hostname` for a host of a ServiceEntry.', type: string, x-kubernetes-preserve-unknown-fields: true,
-                            default: Service}
+                          kind: {description: '`Service`, or `Hostname` for a host of a ServiceEntry. The default is `Service`.',
+                            type: string, x-kubernetes-preserve-unknown-fields: true, default: Service}
                           namespace: {description: 'The Service''s namespace, by default that of the route. A gateway''s route
                               needs a ReferenceGrant in any other namespace.', type: string, x-kubernetes-preserve-unknown-fields: true}
                           port: {description: 'The service''s port, which you must set.', type: integer, x-kubernetes-preserve-unknown-fields: true,
                             minimum: -2147483648, maximum: 2147483647}
                           weight: {description: 'This destination''s share of the traffic, relative to the sum of all weights.
-                              With 0, it gets none.', type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0,
-                            maximum: 1000000, default: 1}
+                              With 0, it gets none. The default is `1`.', type: integer, x-kubernetes-preserve-unknown-fields: true,
+                            minimum: 0, maximum: 1000000, default: 1}
                         required: [name]
                       x-kubernetes-preserve-unknown-fields: true
                     name: {description: 'A name for the rule, for your own reference.', type: string, x-kubernetes-preserve-unknown-fields: true}
@@ -69,9 +69,10 @@ spec:
                   properties:
                     name: {description: The parent's name., type: string, x-kubernetes-preserve-unknown-fields: true}
                     group: {description: 'The parent''s API group. Write `""` for a Service, and `networking.istio.io` for
-                        a ServiceEntry.', type: string, x-kubernetes-preserve-unknown-fields: true, default: gateway.networking.k8s.io}
-                    kind: {description: '`Gateway`, `ListenerSet`, `Service` or `ServiceEntry`.', type: string, x-kubernetes-preserve-unknown-fields: true,
-                      default: Gateway}
+                        a ServiceEntry. The default is `gateway.networking.k8s.io`.', type: string, x-kubernetes-preserve-unknown-fields: true,
+                      default: gateway.networking.k8s.io}
+                    kind: {description: '`Gateway`, `ListenerSet`, `Service` or `ServiceEntry`. The default is `Gateway`.',
+                      type: string, x-kubernetes-preserve-unknown-fields: true, default: Gateway}
                     namespace: {description: 'The parent''s namespace, by default that of the route. A route for another namespace''s
                         service applies only to the callers in the route''s namespace.', type: string, x-kubernetes-preserve-unknown-fields: true}
                     sectionName: {description: 'The name of one listener of the Gateway; without it, the route attaches to
@@ -87,7 +88,8 @@ spec:
                 items: {type: string, x-kubernetes-preserve-unknown-fields: true}
                 x-kubernetes-preserve-unknown-fields: true
               useDefaultGateways:
-                description: 'With `All`, the route also attaches to each Gateway with `defaultScope: All` that accepts it.'
+                description: 'With `All`, the route also attaches to each Gateway with `defaultScope: All` that accepts it.
+                  The default is `None`.'
                 type: string
                 enum: [All, None]
                 x-kubernetes-preserve-unknown-fields: true

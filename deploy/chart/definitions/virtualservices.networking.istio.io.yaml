@@ -272,11 +272,11 @@ spec:
                                     nullable: true
                                 nullable: true
                             nullable: true
-                          appendRequestHeaders: {description: No effect. meshd accepts it and ignores it., x-kubernetes-preserve-unknown-fields: true,
+                          appendRequestHeaders: {description: 'No effect: Istio has removed it; use headers.', x-kubernetes-preserve-unknown-fields: true,
                             nullable: true}
-                          appendResponseHeaders: {description: No effect. meshd accepts it and ignores it., x-kubernetes-preserve-unknown-fields: true,
+                          appendResponseHeaders: {description: 'No effect: Istio has removed it; use headers.', x-kubernetes-preserve-unknown-fields: true,
                             nullable: true}
-                          removeResponseHeaders: {description: No effect. meshd accepts it and ignores it., x-kubernetes-preserve-unknown-fields: true,
+                          removeResponseHeaders: {description: 'No effect: Istio has removed it; use headers.', x-kubernetes-preserve-unknown-fields: true,
                             nullable: true}
                         required: [destination]
                       x-kubernetes-preserve-unknown-fields: true
@@ -558,7 +558,7 @@ spec:
                           x-kubernetes-preserve-unknown-fields: true, nullable: true}
                         unmatchedPreflights:
                           description: With `IGNORE`, the proxy itself answers a preflight from an origin that is not allowed.
-                            Otherwise it forwards it to the service.
+                            Otherwise it forwards it to the service. The default is `UNSPECIFIED`.
                           type: string
                           enum: [UNSPECIFIED, FORWARD, IGNORE]
                           x-kubernetes-preserve-unknown-fields: true
@@ -619,15 +619,15 @@ spec:
                               nullable: true
                           nullable: true
                       nullable: true
-                    appendHeaders: {description: No effect. meshd accepts it and ignores it., x-kubernetes-preserve-unknown-fields: true,
+                    appendHeaders: {description: 'No effect: Istio has removed it; use headers.', x-kubernetes-preserve-unknown-fields: true,
                       nullable: true}
-                    appendRequestHeaders: {description: No effect. meshd accepts it and ignores it., x-kubernetes-preserve-unknown-fields: true,
+                    appendRequestHeaders: {description: 'No effect: Istio has removed it; use headers.', x-kubernetes-preserve-unknown-fields: true,
                       nullable: true}
-                    appendResponseHeaders: {description: No effect. meshd accepts it and ignores it., x-kubernetes-preserve-unknown-fields: true,
+                    appendResponseHeaders: {description: 'No effect: Istio has removed it; use headers.', x-kubernetes-preserve-unknown-fields: true,
                       nullable: true}
-                    removeResponseHeaders: {description: No effect. meshd accepts it and ignores it., x-kubernetes-preserve-unknown-fields: true,
+                    removeResponseHeaders: {description: 'No effect: Istio has removed it; use headers.', x-kubernetes-preserve-unknown-fields: true,
                       nullable: true}
-                    websocketUpgrade: {description: No effect. meshd accepts it and ignores it., x-kubernetes-preserve-unknown-fields: true,
+                    websocketUpgrade: {description: 'No effect: Istio has removed it, because WebSockets always work.', x-kubernetes-preserve-unknown-fields: true,
                       nullable: true}
                     mirror_percent: {description: 'The old form of `mirrorPercentage`, as a whole number.', type: integer,
                       x-kubernetes-preserve-unknown-fields: true, minimum: 0, maximum: 4294967295, nullable: true}
@@ -745,8 +745,8 @@ spec:
                           port: {description: 'Restricts the rule to connections to this port of the service or gateway. With
                               0, it applies to all ports.', type: integer, x-kubernetes-preserve-unknown-fields: true, minimum: 0,
                             maximum: 4294967295, nullable: true}
-                          sourceSubnet: {description: No effect. meshd accepts it and ignores it., type: string, x-kubernetes-preserve-unknown-fields: true,
-                            nullable: true}
+                          sourceSubnet: {description: 'No effect: Istio does not read it either: use sourceLabels or sourceNamespace
+                              to match clients.', type: string, x-kubernetes-preserve-unknown-fields: true, nullable: true}
                           sourceLabels:
                             description: Restricts the rule to the sidecars of calling workloads that have all these labels.
                               Gateways ignore it.

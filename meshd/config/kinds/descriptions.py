@@ -66,7 +66,9 @@ def describe_default(field: Any) -> str:
     default = field.default
     if isinstance(default, tuple):
         return f"`{json.dumps(default)}`" if default and class_within(field.type) is None else ""
-    if default == "" or not isinstance(default, str | int | float):
+    # As in Istio, 0 stands for a missing number, and the description says what that means.
+    is_missing = default in ("", 0) and default is not False
+    if is_missing or not isinstance(default, str | int | float):
         return ""
     if isinstance(default, str):
         return f"`{default}`"

@@ -142,15 +142,22 @@ Labels = Map[str, str]
 
 @attrs.frozen
 class Metadata:
-    """``metadata`` of every document: the fields that a mesh reads."""
+    """The name and namespace of a resource, with its labels and annotations."""
 
     name: str = ""
+    """Identifies the resource among those of its kind and namespace."""
     generateName: str = ""
+    """A prefix from which Kubernetes makes a name."""
     namespace: str = ""
+    """The group of services and resources that it belongs to. Most resources apply only there."""
     labels: Labels = Map()
+    """Names with values, by which selectors find the resource."""
     annotations: Labels = Map()
+    """Further settings and notes."""
     creationTimestamp: str = ""
+    """The time of its creation, in the format of RFC 3339. Among conflicting resources, the oldest usually wins."""
     generation: int = 0
+    """The number of its version, which Kubernetes sets."""
 
     NULL_ITEMS: ClassVar[frozenset[str]] = frozenset({"annotations"})
     BOOKKEEPING: ClassVar[frozenset[str]] = frozenset(

@@ -74,7 +74,7 @@ class RouteGroupKind:
     kind: str
     """``HTTPRoute``, ``GRPCRoute``, ``TLSRoute`` or ``TCPRoute``."""
     group: str = GROUP
-    """The API group of the kind. Keep the default."""
+    """The API group of the kind, which you need not set."""
 
 
 @attrs.frozen
@@ -265,7 +265,7 @@ class ParentGatewayReference:
     name: str
     """The Gateway's name."""
     group: str = GROUP
-    """The Gateway's API group. Keep the default."""
+    """The Gateway's API group, which you need not set."""
     kind: str = "Gateway"
     """The parent's kind, which must be ``Gateway``."""
     namespace: str | None = None

@@ -536,7 +536,7 @@ class IstioNetworkGateway:
     """A gateway through which other networks reach this one. Set ``address`` or ``registryServiceName``."""
 
     port: UInt32 = 0
-    """The gateway's port, usually 15443."""
+    """The gateway's port, which you must set: usually 15443."""
     registryServiceName: str | None = None
     """The full name of the gateway's Kubernetes Service, whose external addresses callers use."""
     address: str | None = None

@@ -21,7 +21,7 @@ class ServiceProvider:
     """The server's host, such as ``opa.default.svc.cluster.local``, or ``NAMESPACE/HOST`` if several namespaces define
     it. An authorizer must be a service of the mesh, but a collector can have any name or IP address."""
     port: UInt32 = 0
-    """The server's port."""
+    """The server's port, which you must set."""
 
 
 @attrs.frozen

@@ -86,7 +86,7 @@ def _class_schema(cls: type[Any], *, defaults: bool) -> Schema:
     properties = {name: _field_schema(cls, name, field, defaults=defaults) for name, field in fields(cls)}
     unsupported = {name for group in SUPPORT for name in getattr(cls, group, ())}
     for name, field in fields(cls):
-        # Editors and kubectl explain show only the description. 0 and false are what a reader assumes.
+        # Editors and kubectl explain show only the description. A reader assumes false.
         if field.default and name not in unsupported and (default := describe_default(field)):
             properties[name] = _described(properties[name], f"The default is {default}.")
     for name in sorted(unsupported - properties.keys()):
