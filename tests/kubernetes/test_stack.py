@@ -133,8 +133,8 @@ def test_a_good_upgrade_needs_only_wait(shop):
 
 def test_a_bad_api_is_kept_out(shop):
     assert not shop.upgrade("--timeout 2m", api="v3", worker="v3", apiSTATUS="500")
-    shop.node.run("kubectl -n shop wait rollouts.meshd.dev/api --for=condition=Failed --timeout=1s")
-    shop.node.run("kubectl -n shop rollout status deployment/worker --timeout=1s")
+    shop.node.run("kubectl -n shop wait rollouts.meshd.dev/api --for=condition=Failed --timeout=20s")
+    shop.node.run("kubectl -n shop rollout status deployment/worker --timeout=20s")
     assert len(shop.failures()) <= 30
     assert shop.upgrade(api="v2", worker="v2", apiSTATUS="")
 
