@@ -59,7 +59,7 @@ def test_the_suppression_that_the_message_names_is_the_remedy(tmp_path: Path) ->
 def test_new_findings_keep_their_level(tmp_path: Path) -> None:
     absent = ROUTE.replace("shop", "billing")
     write(commit(tmp_path, SHOP), {"mesh/b.yaml": absent, "mesh/c.yaml": resource("Sidecar", "c", "{egres: []}")})
-    assert new(tmp_path) == ["Error IST0106 mesh/c.yaml", "Info IST0101 mesh/b.yaml"]
+    assert new(tmp_path) == ["Error IST0106 mesh/c.yaml", "Warning MD0083 mesh/c.yaml", "Info IST0101 mesh/b.yaml"]
 
 
 def usage_error(*arguments: object) -> str:

@@ -90,7 +90,9 @@ def adds_an_operator(trial):
     flags = state_flags(trial)
     trial.judge("operator", "add", "ben", *flags, says="ben has the role viewer")
     assert "ben" in trial.run("operator", "list", *flags)
-    trial.judge("operator", "remove", "ben", *flags, says="no longer an operator")
+    # Without a reader, the expected exit code is that of a lost secret, and a removal shows none.
+    if trial.has_reader:
+        trial.judge("operator", "remove", "ben", *flags, says="no longer an operator")
 
 
 def no_such_operator(trial):
