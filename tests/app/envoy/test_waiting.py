@@ -125,7 +125,8 @@ def test_a_rejected_secret_affects_only_its_host_and_is_reported_until_it_is_rep
             assert running_mesh.apply(secret("a") + secret("b") + servers("one"))[0] == 0
         code, text = running_mesh.apply(secret("a", ed448.Ed448PrivateKey.generate()) + secret("b") + servers("two"))
         assert (code, report in text, "listener" in text) == (1, True, False), text
-        assert running_mesh.apply(servers("three"))[0] == 0
+        code, text = running_mesh.apply(servers("three"))
+        assert code == 0, text
         assert (serves("a"), serves("b")) == (has_worked, True)
         assert "Envoy rejects it" in running_mesh.problems()
         assert running_mesh.apply(secret("a"))[0] == 0

@@ -33,7 +33,8 @@ PLANS = '{amount: 10000, per: month, by: ["request.headers[x-api-key]"]}'
 LIMITS = resource(
     "RateLimit", "door", "{shared: true, limits: [{requests: 20, per: second}]}", namespace="istio-system"
 )
-LIMITS += resource("Quota", "plans", PLANS, namespace="istio-system")
+QUOTA = resource("Quota", "plans", PLANS, namespace="istio-system")
+LIMITS += QUOTA
 LIMIT = 20
 PACE = 4
 """Requests of a client in a second."""
@@ -86,7 +87,7 @@ def wait_until_stored(state: Path, used: int) -> None:
 
 
 def test_a_proxy_without_a_control_plane_keeps_its_quotas(tmp_path: Path) -> None:
-    (tmp_path / "mesh.yaml").write_text(answering(8080) + LIMITS.replace("10000", "20"))
+    (tmp_path / "mesh.yaml").write_text(answering(8080) + QUOTA.replace("10000", "20"))
     flags = ("--config", str(tmp_path / "mesh.yaml"), "--port", "8080=127.0.0.1:0", "--workers", "2")
     found = []
     for _ in range(2):

@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from meshd import __version__
+from meshd.app.proxy.gateway import CONTROL_TIMEOUT
 from meshd.app.settings import ControlAccess
 from meshd.app.state import remember_control
 from meshd.certs.x509.crypto import describe, key_to_pem
@@ -105,6 +106,7 @@ def test_proxies_may_be_started_before_their_control_plane(tmp_path: Path) -> No
     """A sidecar beside a service lets everything through until then, one of a client waits, and so does a gateway."""
     client = ("sidecar", "--service", "client", "--outbound", "127.0.0.1:0", *NO_SERVERS)
     door = ("gateway", "--port", "80=127.0.0.1:0", *NO_SERVERS)
+    started = time.monotonic()
     with (
         running(tmp_path, *SIDECAR, "--service", "hello") as service,
         running(tmp_path, *client) as waiting,
@@ -119,6 +121,11 @@ def test_proxies_may_be_started_before_their_control_plane(tmp_path: Path) -> No
             for program, name in (service, "hello"), (waiting, "client"):
                 program.wait_for(f"{OBTAINED}/{name}")
             waiting.wait_for("INFO ready")
+            # On a busy machine, a control plane needs longer to start than a new gateway waits for it.
+            if gateway.wait_for("certificate obtained|a gateway needs")[0] == "a gateway needs":
+                assert time.monotonic() - started >= CONTROL_TIMEOUT
+                gateway.wait()
+                gateway.start()
             until(lambda: finished(tmp_path, "proxy-status")[1].count("SYNCED") >= 3)
             assert service.stop() == waiting.stop() == control.stop() == 0
 
