@@ -12,7 +12,7 @@ import re
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
-from meshd.net.http.headers import Headers, RequestHead
+from meshd.net.http.headers import Headers, NameGroups, RequestHead
 from meshd.protocol.snapshot.names import MARK_NAME
 
 MAX_MARKS: Final = 8
@@ -21,6 +21,7 @@ NAME: Final = MARK_NAME.encode()
 BAGGAGE: Final = b"baggage"
 COOKIE: Final = b"cookie"
 _MARK: Final = re.compile(rb"[\w-]{1,64}")
+_NAMED_AFTER_MARK: Final = NameGroups(rb".*%b.*" % NAME)
 
 
 class ReceivedMarks(NamedTuple):
@@ -29,6 +30,11 @@ class ReceivedMarks(NamedTuple):
     is_running: bool
     of_cookie: list[bytes]
     """The marks of running intercepts that a browser has sent."""
+
+
+def may_have_mark(text: bytes) -> bool:
+    """Whether a text has the name of a mark. ``in`` would first try it as a number, and format an error each time."""
+    return text.find(NAME) >= 0
 
 
 def join_marks(marks: Iterable[bytes]) -> bytes:
@@ -63,7 +69,7 @@ def _replace(headers: Headers, name: bytes, value: bytes) -> None:
 def marks_in(headers: Headers) -> list[bytes]:
     """The marks in ``baggage``. A client may send them in several members and lines."""
     baggage = headers.get(BAGGAGE)
-    if baggage is None or NAME not in baggage:
+    if baggage is None or not may_have_mark(baggage):
         return []
     return _split(baggage.split(b","))[0]
 
@@ -78,7 +84,8 @@ def set_marks(headers: Headers, marks: list[bytes]) -> None:
 
 def take_cookie(headers: Headers) -> list[bytes]:
     """Remove the cookie with the marks of a browser, and return these."""
-    if NAME not in (headers.get(COOKIE) or b""):
+    cookies = headers.get(COOKIE)
+    if cookies is None or not may_have_mark(cookies):
         return []
     marks, others = _split(b";".join(headers.get_all(COOKIE)).split(b";"))
     _replace(headers, COOKIE, b"; ".join(others))
@@ -102,7 +109,9 @@ def take_link(target: bytes) -> tuple[bytes | None, bytes]:
 
 def without_marks(head: RequestHead) -> RequestHead:
     """The head for a host outside the mesh. It is the same object if it has no mark."""
-    if NAME not in head.target and NAME not in head.headers.render().lower():
+    headers = head.headers
+    in_headers = headers.has_any(_NAMED_AFTER_MARK) or may_have_mark(b"".join(headers.lines))
+    if not in_headers and not may_have_mark(head.target):
         return head
     head = head.copy()
     headers = head.headers

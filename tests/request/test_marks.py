@@ -39,3 +39,8 @@ def test_the_number_of_marks_is_limited():
 def test_a_head_without_a_mark_is_not_changed():
     head = RequestHead(b"GET", b"/?a=1&", headers=baggage(b"a=1 ,, b=2", b"c=3"))
     assert without_marks(head) is head
+
+
+def test_a_header_that_is_named_after_the_mark_is_removed():
+    headers = Headers.of([(b"Uberctx-" + NAME.title(), SECRET), (b"accept", b"*/*")])
+    assert without_marks(RequestHead(b"GET", b"/", headers=headers)).headers.names == [b"accept"]

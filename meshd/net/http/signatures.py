@@ -16,7 +16,7 @@ from urllib.parse import unquote_to_bytes
 from meshd.net.http.headers import NameGroups, RequestHead
 
 _CARRIERS: Final = NameGroups(rb"authorization|signature|signature-input")
-_SIGNING_SCHEME: Final = re.compile(rb"(?:aws|goog1|oss|sharedkey|signature|hmac|hawk|oauth)|.*signature=")
+_SIGNING_SCHEMES: Final = (b"aws", b"goog1", b"oss", b"sharedkey", b"signature", b"hmac", b"hawk", b"oauth")
 _SIGNING_PARAMETER: Final = re.compile(rb"(?:^|&)(?:[\w-]*signature|sig)=")
 _LISTED_HEADERS: Final = re.compile(rb'headers=(?:"([^"]*)"|([^,&\s]*))')
 """``SignedHeaders=host;range`` of AWS, and ``headers="host date"`` of the draft."""
@@ -36,14 +36,16 @@ class SignedUrl(NamedTuple):
 
 def is_signed(head: RequestHead) -> bool:
     """Whether a request has a signature, in its headers or in its query."""
-    query = head.query
-    if query and _SIGNING_PARAMETER.search(query.lower()):
+    query = head.query.lower()
+    # A gateway asks this about many requests, and the expression is slow.
+    if query.find(b"sig") >= 0 and _SIGNING_PARAMETER.search(query):
         return True
     headers = head.headers
     if not headers.has_any(_CARRIERS):
         return False
-    authorization = headers.get(b"authorization") or b""
-    return headers.has(b"signature") or _SIGNING_SCHEME.match(authorization.lower()) is not None
+    authorization = (headers.get(b"authorization") or b"").lower()
+    is_signing_scheme = authorization.startswith(_SIGNING_SCHEMES) or authorization.find(b"signature=") >= 0
+    return is_signing_scheme or headers.has(b"signature")
 
 
 def signed_headers(head: RequestHead) -> set[bytes]:

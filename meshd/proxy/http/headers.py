@@ -345,7 +345,7 @@ class ForwardingHeaders:
 
 def _is_signed_id(head: RequestHead, request_id: bytes) -> bool:
     """The APIs of European banks, among others, require a signature that covers the client's own ID."""
-    return _SIGNED_ID.fullmatch(request_id) is not None and REQUEST_ID in signed_headers(head)
+    return REQUEST_ID in signed_headers(head) and _SIGNED_ID.fullmatch(request_id) is not None
 
 
 def forwarded_host(headers: Headers, hops: int) -> str:

@@ -15,7 +15,17 @@ from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.names import CLEAR_VALUE
 from meshd.proxy.http.request import ProxyExchange
 from meshd.request.exchange import Reply, Response
-from meshd.request.marks import BAGGAGE, NAME, ReceivedMarks, join_marks, marks_in, set_marks, take_cookie, take_link
+from meshd.request.marks import (
+    BAGGAGE,
+    NAME,
+    ReceivedMarks,
+    join_marks,
+    marks_in,
+    may_have_mark,
+    set_marks,
+    take_cookie,
+    take_link,
+)
 
 INTERCEPTED_BY: Final = b"x-meshd-intercept"
 """Only in the response of a developer's process, with the name of the operator."""
@@ -49,7 +59,7 @@ def read_marks(exchange: ProxyExchange) -> Reply | None:
     in_cookie: list[bytes] = []
     if exchange.connection.direction is Direction.GATEWAY:
         in_cookie = take_cookie(headers)
-        if NAME in request.target and request.method in (b"GET", b"HEAD"):
+        if may_have_mark(request.target) and request.method in (b"GET", b"HEAD"):
             mark, target = take_link(request.target)
             if mark is not None:
                 return _open_link(exchange, mark, target, in_cookie)
