@@ -63,8 +63,17 @@ def _scans_by_offset(code: CodeType) -> dict[int, Scan]:
     return {
         each.offset: scan
         for each in dis.get_instructions(code)
-        if each.opname.startswith("LOAD") and (scan := scans.get(each.positions.lineno, {}).get(each.positions))
+        if each.opname.startswith("LOAD") and (scan := _scan_of(each, scans.get(each.positions.lineno, {})))
     }
+
+
+def _scan_of(load: dis.Instruction, scans_of_line: dict[dis.Positions, Scan]) -> Scan | None:
+    if load.positions in scans_of_line:
+        return scans_of_line[load.positions]
+    # From Python 3.13, one instruction loads two variables, and has only the position of the first.
+    if load.opname.count("LOAD_FAST") == 2:
+        return next((scan for scan in scans_of_line.values() if scan[0] == [load.argval[1]]), None)
+    return None
 
 
 def _operands(node: ast.AST) -> Iterator[tuple[ast.expr, tuple[type, ...]]]:
