@@ -24,8 +24,10 @@ from tests.robustness.sizes.model import KINDS
 from tests.robustness.sizes.scenario import Scenario
 from tests.robustness.sizes.thresholds import PROXIES
 
-ENVOY_INTERVAL = 2
-"""Envoy keeps each replaced listener for ten minutes, so its memory can level off only in a longer run."""
+CHANGES = 500
+ENVOY_CHANGES, ENVOY_INTERVAL = 300, 5
+"""Envoy keeps each replaced listener for ten minutes. Its memory levels off only after that, and only at a constant rate
+of changes, so the interval is longer than a change takes on a busy machine."""
 ROUNDS = 10
 """Requests stay open for a round, and the memory is measured after it."""
 LAST_ROUNDS = 3
@@ -90,11 +92,13 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("mode", choices=PROXIES)
     parser.add_argument("--services", type=int, default=200)
-    parser.add_argument("--changes", type=int, default=500)
+    parser.add_argument("--changes", type=int)
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--interval", type=float, help="minimum seconds between two changes")
     parser.add_argument("--rarity", type=int, default=20, help="one in so many services has a TLS server")
     options = parser.parse_args()
+    if options.changes is None:
+        options.changes = ENVOY_CHANGES if options.mode == "envoy" else CHANGES
     if options.interval is None:
         options.interval = ENVOY_INTERVAL if options.mode == "envoy" else 0
     gc.set_threshold(50_000, 20, 20)

@@ -165,7 +165,7 @@ async def test_the_real_values(watch, memory_mesh, autojump_clock):
 @pytest.mark.long
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("mode", PROXIES)
-def test_500_changes_among_200_services(mode):
+def test_hundreds_of_changes_among_200_services(mode):
     if mode == "envoy":
         envoy_path()
     sys.stdout.write(output_of([sys.executable, "-m", "tests.robustness.sizes", mode], cwd=ROOT))
