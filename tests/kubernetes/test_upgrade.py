@@ -15,7 +15,6 @@ from tests.kubernetes.shop import (
     load,
     reviews,
     upgrade,
-    wait_mesh,
 )
 from tests.kubernetes.workloads import (
     CONTROL,
@@ -33,6 +32,12 @@ def wait_versions(node, control, *proxies):
     node.until(f"{CONTROL} meshd version", rf"\Ameshd {control}")
     releases = f"""{CONTROL} meshd proxy-status -o json | grep -Po '"release": "\\K[^" +]+' | sort -u | xargs"""
     node.until(releases, f"^{' '.join(sorted(proxies))}$")
+
+
+def finish_restart(node):
+    # The pods of the aborted v2 stay unready, so its Deployment does not replace them.
+    node.run("kubectl -n shop delete pods -l version=v2")
+    node.until("kubectl -n shop rollout status deployment/reviews-v1 deployment/reviews-v3")
 
 
 @pytest.fixture
@@ -58,9 +63,7 @@ def test_an_upgrade_and_a_rollback_keep_the_state_and_lose_no_request(node):
         wait_versions(node, __version__, LAST_VERSION, __version__)
         check()
         node.run(blocks("operate", "Upgrade")[2])
-        # The pods of the aborted v2 stay unready, so its Deployment does not replace them.
-        node.run("kubectl -n shop delete pods -l version=v2")
-        node.until("kubectl -n shop rollout status deployment/reviews-v1 deployment/reviews-v3")
+        finish_restart(node)
         wait_versions(node, __version__, __version__)
         check()
         assert root_hash(node) == root
@@ -68,7 +71,8 @@ def test_an_upgrade_and_a_rollback_keep_the_state_and_lose_no_request(node):
 
         _analysis, history, rollback, proxies = blocks("operate", "Rollback")
         node.run(history + rollback + proxies)
-        wait_mesh(node)
+        wait_replaced(node, "meshd-system")
+        finish_restart(node)
         wait_versions(node, LAST_VERSION, LAST_VERSION)
         check()
     assert root_hash(node) == root
