@@ -663,7 +663,7 @@ class Explanation(Outcome):
     def of(cls, request: ExplainRequest, outcomes: Iterable[Outcome]) -> Explanation:
         """The explanation of a call with these outcomes."""
         worst, *others = sorted(outcomes, key=_severity)
-        return cls(worst.hops, worst.percent, request=request, others=tuple(others))
+        return cls(hops=worst.hops, percent=worst.percent, request=request, others=tuple(others))
 
     @property
     def outcomes(self) -> tuple[Outcome, ...]:
