@@ -73,18 +73,36 @@ def quadratic_lines(example: Example) -> list[str]:
     return faster_than_input(measure, SIZE)
 
 
-def test_the_count_sees_work_in_c() -> None:
-    def duplicates(items: list[int], kind: type) -> None:
-        seen = kind(items)
-        for item in items[1:]:
-            assert item in seen
+def search_a_list(items):
+    for item in items:
+        assert item in items
 
-    def work_of(kind: type, size: int) -> Counter:
+
+def search_a_set(items):
+    seen = set(items)
+    for item in items:
+        assert item in seen
+
+
+def join_lists(items):
+    first = items[:1]
+    for _ in items:
+        assert first + items
+
+
+def slice_rows(items):
+    rows = [items] * len(items)
+    return [row[1:] for row in rows]
+
+
+@pytest.mark.parametrize(("run", "lines"), [(search_a_list, 1), (search_a_set, 0), (join_lists, 1), (slice_rows, 1)])
+def test_the_count_sees_work_in_c(run, lines) -> None:
+    def work_of(size: int) -> Counter:
         with counting_work(__file__) as work:
-            duplicates(list(range(size)), kind)
+            run(list(range(size)))
         return work
 
-    assert [len(faster_than_input(partial(work_of, kind), SIZE)) for kind in (list, set)] == [1, 0]
+    assert len(faster_than_input(work_of, SIZE)) == lines
 
 
 @pytest.mark.parametrize("example", EXAMPLES[:: len(EXAMPLES) // 3], ids=str)

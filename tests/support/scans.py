@@ -12,6 +12,7 @@ import inspect
 from collections import deque
 from collections.abc import Iterator
 from functools import cache
+from itertools import islice
 from pathlib import Path
 from types import CodeType, FrameType, MemberDescriptorType
 
@@ -27,17 +28,21 @@ READS_ITSELF = {"index", "count", "remove", "copy", "sort", "insert"}
 
 Scan = tuple[list[str], tuple[type, ...]]
 """A variable with its attributes, and the types for which the line reads all items."""
-_SCANS: dict[int, tuple[CodeType, dict[int, Scan]]] = {}
+_SCANS: dict[int, tuple[CodeType, dict[int, list[Scan]]]] = {}
 """By the ID of a code object, whose hash is slow. Each is kept, so that its ID stays unique."""
 
 
 def scanned_items(frame: FrameType) -> int:
-    """The size of the collection that the next instruction loads for a scan; 0 for all other instructions."""
+    """The size of the collections that the next instruction loads for a scan; 0 for all other instructions."""
     code = frame.f_code
     if id(code) not in _SCANS:
         _SCANS[id(code)] = code, _scans_by_offset(code)
-    if (scan := _SCANS[id(code)][1].get(frame.f_lasti)) is None:
+    if (scans := _SCANS[id(code)][1].get(frame.f_lasti)) is None:
         return 0
+    return sum(_size(scan, frame) for scan in scans)
+
+
+def _size(scan: Scan, frame: FrameType) -> int:
     (variable, *attributes), types = scan
     value = frame.f_locals.get(variable)
     for name in attributes:
@@ -58,22 +63,21 @@ def scans_by_line(file: str) -> dict[int, dict[dis.Positions, Scan]]:
     return scans
 
 
-def _scans_by_offset(code: CodeType) -> dict[int, Scan]:
+def _scans_by_offset(code: CodeType) -> dict[int, list[Scan]]:
     scans = scans_by_line(code.co_filename)
     return {
-        each.offset: scan
+        each.offset: found
         for each in dis.get_instructions(code)
-        if each.opname.startswith("LOAD") and (scan := _scan_of(each, scans.get(each.positions.lineno, {})))
+        if "LOAD" in each.opname and (found := list(_scans_of(each, scans.get(each.positions.lineno, {}))))
     }
 
 
-def _scan_of(load: dis.Instruction, scans_of_line: dict[dis.Positions, Scan]) -> Scan | None:
+def _scans_of(load: dis.Instruction, scans_of_line: dict[dis.Positions, Scan]) -> Iterator[Scan]:
     if load.positions in scans_of_line:
-        return scans_of_line[load.positions]
-    # From Python 3.13, one instruction loads two variables, and has only the position of the first.
-    if load.opname.count("LOAD_FAST") == 2:
-        return next((scan for scan in scans_of_line.values() if scan[0] == [load.argval[1]]), None)
-    return None
+        yield scans_of_line[load.positions]
+    # From Python 3.13, one instruction can use two variables, and has only the position of the first.
+    if load.opname.count("_FAST") == 2:
+        yield from islice((scan for scan in scans_of_line.values() if scan[0] == [load.argval[1]]), 1)
 
 
 def _operands(node: ast.AST) -> Iterator[tuple[ast.expr, tuple[type, ...]]]:
