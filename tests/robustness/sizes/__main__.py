@@ -18,31 +18,35 @@ from pathlib import Path
 
 import trio
 
+from meshd.app.envoy.old_streams import MAX_STREAM_AGE
 from meshd.app.process.runtime import open_dependencies
 from tests.robustness.sizes.meshes import ProcessMesh
 from tests.robustness.sizes.model import KINDS
 from tests.robustness.sizes.scenario import Scenario
 from tests.robustness.sizes.thresholds import PROXIES
 
-CHANGES = 500
-ENVOY_CHANGES, ENVOY_INTERVAL = 300, 5
-"""Envoy keeps each replaced listener for ten minutes. Its memory levels off only after that, and only at a constant rate
-of changes, so the interval is longer than a change takes on a busy machine."""
+CHANGES, ENVOY_CHANGES = 500, 300
 ROUNDS = 10
 """Requests stay open for a round, and the memory is measured after it."""
 LAST_ROUNDS = 3
 MAX_GROWTH = 1.05
 """Of the last rounds over the peak of the earlier ones."""
+ENVOY_ROUNDS = (ROUNDS - LAST_ROUNDS, ROUNDS)
+"""Envoy keeps each replaced listener for ten minutes, so its memory follows the random number of recent changes.
+It is measured only after these rounds, once those listeners have ended."""
+ENVOY_PAUSE = MAX_STREAM_AGE + 30
 
 
 def find_process_problems(samples):
-    if any(sample.keys() != samples[0].keys() for sample in samples):
-        return [f"a process has restarted: {list(samples[0])} became {list(samples[-1])}"]
+    """``samples`` has the memory of all processes, by the number of finished rounds."""
+    first = samples[0]
+    if any(sample.keys() != first.keys() for sample in samples.values()):
+        return [f"a process has restarted: {list(first)} became {list(samples[ROUNDS])}"]
     problems = []
-    for name in samples[0]:
-        sizes = [sample[name] for sample in samples]
-        print(f"{name:28} MiB", *(f"{size / 1024:6.1f}" for size in sizes))
-        if sizes[-1] > MAX_GROWTH * max(sizes[:-LAST_ROUNDS]):
+    for name in first:
+        print(f"{name:28} MiB", *(f"{sample[name] / 1024:6.1f}" for sample in samples.values()))
+        peak = max(sample[name] for rounds, sample in samples.items() if rounds <= ROUNDS - LAST_ROUNDS)
+        if samples[ROUNDS][name] > MAX_GROWTH * peak:
             problems.append(f"the memory of {name} still grows")
     return problems
 
@@ -57,20 +61,24 @@ async def change_often(mesh, options):
     await scenario.start(options.services)
     await scenario.check_all_services()
     kinds = shuffled_kinds(scenario.rng)
-    samples, started = [mesh.measure_memory()], trio.current_time()
+    samples, started = {0: await mesh.measure_memory()}, trio.current_time()
     async with scenario.send_steadily(0.1):
-        for _ in range(ROUNDS):
+        for rounds in range(1, ROUNDS + 1):
             async with scenario.hold_requests():
                 for kind in islice(kinds, options.changes // ROUNDS):
-                    next_change = trio.current_time() + options.interval
                     scenario.model.change(kind)
                     await scenario.check_change(kind)
-                    await trio.sleep_until(next_change)
-            samples.append(mesh.measure_memory())
+            if mesh.mode != "envoy":
+                samples[rounds] = await mesh.measure_memory()
+            elif rounds in ENVOY_ROUNDS:
+                # Each limit has a listener of its own in Envoy, and their number varies.
+                scenario.model.remove_limits()
+                await mesh.wait_applied()
+                await trio.sleep(ENVOY_PAUSE)
+                samples[rounds] = await mesh.measure_memory()
             print(
                 f"{len(scenario.steps) - 1} changes in {trio.current_time() - started:.0f} s,",
-                f"{scenario.steady_requests} steady requests, {len(scenario.failures)} wrong answers,",
-                f"{sum(samples[-1].values()) // 1024} MiB",
+                f"{scenario.steady_requests} steady requests, {len(scenario.failures)} wrong answers",
                 flush=True,
             )
     await scenario.check_all_services()
@@ -94,13 +102,10 @@ def main():
     parser.add_argument("--services", type=int, default=200)
     parser.add_argument("--changes", type=int)
     parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--interval", type=float, help="minimum seconds between two changes")
     parser.add_argument("--rarity", type=int, default=20, help="one in so many services has a TLS server")
     options = parser.parse_args()
     if options.changes is None:
         options.changes = ENVOY_CHANGES if options.mode == "envoy" else CHANGES
-    if options.interval is None:
-        options.interval = ENVOY_INTERVAL if options.mode == "envoy" else 0
     gc.set_threshold(50_000, 20, 20)
     # The control plane would log findings about each short-lived certificate.
     logging.getLogger("meshd.app").setLevel(logging.CRITICAL)

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import itertools
+import json
 import random
 import time
 from collections import defaultdict
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
 
@@ -29,6 +30,7 @@ from meshd.app.settings import (
 )
 from meshd.control.ca.tokens import TokenStore
 from meshd.envoy.context import EnvoyLimits, EnvoySockets
+from meshd.envoy.runtime.admin import EnvoyAdmin
 from meshd.errors import MeshdError
 from meshd.net.address import Address
 from meshd.net.http.headers import Headers, ResponseHead
@@ -242,15 +244,35 @@ class ProcessMesh(Mesh):
         for program in self.proxies.values():
             program.kill()
 
-    def measure_memory(self):
-        """The resident KiB of each process by its name, which contains its ID."""
+    async def measure_memory(self):
+        """The KiB of each process by its name, which contains its ID."""
         sizes = {}
+        has_envoy = self.mode == "envoy"
         for name, program in self.proxies.items():
             pid = program.process.pid
-            sizes[f"{name} ({pid})"] = resident_kib(pid)
+            # The resident memory of Envoy's supervisor rises and falls by a tenth, also without any change.
+            sizes[f"{name} ({pid})"] = peak_kib(pid) if has_envoy else resident_kib(pid)
             for child in children_of(pid):
-                sizes[f"{name}, {self.mode.removesuffix('s')} ({child})"] = resident_kib(child)
+                size = await self._envoy_heap_kib(child) if has_envoy else resident_kib(child)
+                sizes[f"{name}, {self.mode.removesuffix('s')} ({child})"] = size
         return sizes
+
+    async def _envoy_heap_kib(self, pid):
+        """Envoy's allocator keeps freed pages, so its resident memory does not fall when a listener ends."""
+        with closing(EnvoyAdmin(admin_socket_of(pid), self.deps.network, self.deps.timers)) as admin:
+            response = await admin.get("/memory")
+        return int(json.loads(response.body)["allocated"]) // 1024
+
+
+def admin_socket_of(envoy_pid):
+    arguments = Path(f"/proc/{envoy_pid}/cmdline").read_text().split("\0")
+    bootstrap = json.loads(Path(arguments[arguments.index("-c") + 1]).read_text())
+    return bootstrap["admin"]["address"]["pipe"]["path"]
+
+
+def peak_kib(pid):
+    status = Path(f"/proc/{pid}/status").read_text()
+    return int(status.partition("VmHWM:")[2].split()[0])
 
 
 def children_of(pid):

@@ -148,6 +148,10 @@ class Model:
             for service in self._rng.sample(candidates, min(count, len(candidates))):
                 self._set(self._changed(service, kind))
 
+    def remove_limits(self):
+        for service in [service for service in self.services.values() if service.limit]:
+            self._set(attrs.evolve(service, limit=0))
+
     def _candidates(self, kind):
         """The number of resources must not drift, or a run could not tell their memory from a leak."""
         services = list(self.services.values())
